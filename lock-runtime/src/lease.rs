@@ -10,6 +10,7 @@
 //! | [`renewal`] | when a lease is renewed and when it is lost, as a state machine without clock or I/O. Start reading here. |
 //! | [`granted`] | one lease: that state behind a mutex, shared by the guard, its views and the watchdog |
 //! | [`watchdog`], [`schedule`] | the manager's thread, and its list of which lease is due when |
+//! | [`routine`] | chooses the leases that the thread renews each second, long before they are due |
 //! | [`backlog`], [`release`] | releases that no caller waits for, on the same thread |
 //! | [`reentry`] | detects a call that would wait for its own lock |
 //!
@@ -20,6 +21,7 @@ pub(crate) mod granted;
 pub(crate) mod reentry;
 pub(crate) mod release;
 pub(crate) mod renewal;
+mod routine;
 mod schedule;
 pub(crate) mod spec;
 pub(crate) mod terms;

@@ -74,6 +74,8 @@ pub(crate) fn standard<B: Backend>() -> Cases {
     all.extend(cases! {
         hands_over_without_polling
         finishes_a_body_after_its_loss
+        notices_a_loss_long_before_the_backstop
+        releases_beside_routine_renewals
         refuses_only_what_it_cannot_do
         names_a_missing_runtime
         passes_a_hot_lock_on_from_a_busy_thread

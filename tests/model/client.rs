@@ -53,6 +53,8 @@ pub(crate) struct Grant {
     pub(crate) contended: bool,
     /// How often the server had lost its data when it granted the lock.
     flushes: u8,
+    /// The tick at which the routine renewal was sent that has no reply yet.
+    routine: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -78,6 +80,9 @@ pub(crate) struct Client {
 pub(crate) struct Setup {
     pub(crate) ttl: Duration,
     pub(crate) renew: bool,
+    /// Whether a holder may be chosen for a routine renewal. That can happen at any time here, whatever its age.
+    pub(crate) has_routine: bool,
+    pub(crate) max_hold: Option<Duration>,
     /// How long each client waits; `None`: without a limit.
     pub(crate) wait: [Option<Duration>; 4],
     /// Which clients need fences.
@@ -212,6 +217,19 @@ impl Client {
         }
     }
 
+    /// Sends a routine renewal, if the lease wants one.
+    pub(crate) fn renew_routinely(&mut self, tick: u64, setup: &Setup) {
+        let Phase::Holding(lease, grant) = &mut self.phase else { return };
+        match lease.step(Event::Routine, at(tick)) {
+            Action::Renew => {
+                grant.routine = Some(tick);
+                self.send(Command::Renew { token: self.token(), ttl: setup.ttl_ms(), sent: tick });
+            }
+            Action::Stop(_) => self.release(None),
+            Action::Nothing => {}
+        }
+    }
+
     /// Releases the lock, or gives up.
     pub(crate) fn end(&mut self, tick: u64, setup: &Setup) {
         match &mut self.phase {
@@ -295,10 +313,15 @@ impl Client {
             Phase::Waiting(waiter) => {
                 waiter.receive(waiter::Message::Disconnected, at(tick));
             }
-            Phase::Holding(lease, _) if lease.renewal_in_flight() => {
-                lease.step(Event::RenewalFailed, at(tick));
+            Phase::Holding(lease, grant) => {
+                if grant.routine.take().is_some() {
+                    lease.end_routine(Event::RenewalFailed, at(tick));
+                }
+                if lease.renewal_in_flight() {
+                    lease.step(Event::RenewalFailed, at(tick));
+                }
             }
-            Phase::Holding(..) | Phase::Idle | Phase::Crashed => {}
+            Phase::Idle | Phase::Crashed => {}
         }
     }
 }

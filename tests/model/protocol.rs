@@ -135,6 +135,18 @@ fn keeps_rules_with_renewed_leases() {
 }
 
 #[test]
+fn keeps_rules_with_routine_renewals() {
+    let routine = |mut world: World, max_hold| {
+        (world.setup.has_routine, world.setup.max_hold) = (true, max_hold);
+        world
+    };
+    check(routine(renewed(prompt(World::new(&[1, 1], 6, 1))), None));
+    check(routine(renewed(with_min_hold(World::new(&[1, 1], 4, 0))), None));
+    check(routine(renewed(prompt(World::new(&[1, 1], 6, 0))), Some(MS * 100)));
+    check(routine(World::new(&[1, 1], 4, 0), None)); // without renewal
+}
+
+#[test]
 fn keeps_rules_with_short_waits() {
     check(impatient(World::new(&[1, 1], 4, 1)));
 }

@@ -43,6 +43,8 @@ pub(crate) enum Step {
     Start(usize),
     /// A client does what is due.
     Act(usize),
+    /// The timer of a client's watchdog ticks.
+    Routine(usize),
     /// A client releases the lock, or gives up.
     End(usize),
     /// The server executes the next command of a client.
@@ -78,6 +80,9 @@ impl Model for World {
             if client.is_due(tick) && may_send {
                 steps.push(Step::Act(number));
             }
+            if self.setup.has_routine && matches!(client.phase, Phase::Holding(..)) && may_send {
+                steps.push(Step::Routine(number));
+            }
             if client.is_running() && may_send {
                 steps.push(Step::End(number));
             }
@@ -107,6 +112,7 @@ impl Model for World {
             Step::Tick => state.pass(),
             Step::Start(number) => clients[number].start(tick, &self.setup),
             Step::Act(number) => clients[number].act(tick, &self.setup),
+            Step::Routine(number) => clients[number].renew_routinely(tick, &self.setup),
             Step::End(number) => clients[number].end(tick, &self.setup),
             Step::Execute(number) => state.execute(number, self),
             Step::Read(number) => {
@@ -137,6 +143,8 @@ impl World {
         let setup = Setup {
             ttl: Duration::from_millis(150),
             renew: false,
+            has_routine: false,
+            max_hold: None,
             wait: [None; 4],
             fenced: [false; 4],
             keep: None,

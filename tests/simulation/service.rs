@@ -195,7 +195,22 @@ impl Service {
                 (request, Body { keys: &["event"], permits: u32::MAX, once: Some(event) })
             }
         };
-        (request.ttl(options.ttl).wait(options.wait), body)
+        let request = request.ttl(options.ttl).wait(options.wait);
+        // `hot` and `permits` exclude some of the limits.
+        let has_limit = world.settings.kind != Kind::Rush && !matches!(choice, 0 | 3);
+        (if has_limit { self.draw_limit(request) } else { request }, body)
+    }
+
+    /// Gives some requests a limit, which ends or replaces their renewals.
+    fn draw_limit(&self, request: LockRequest) -> LockRequest {
+        let world = &self.instance.world;
+        let time = world.draw(|rng| between(rng, SECOND..SECOND * 8));
+        match world.draw(|rng| rng.u8(..8)) {
+            0 => request.min_hold(time),
+            1 => request.max_hold(time),
+            2 => request.renew(false),
+            _ => request,
+        }
     }
 
     /// Works for up to `usual`. Now and then, it fails, and it is `slow` or hangs until the quiet time.

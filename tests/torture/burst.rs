@@ -44,12 +44,12 @@ async fn run(client: &Client) {
     let _no_long_blocks = client.burst_gate.write().await;
     let (began, mut calls) = (now(), JoinSet::<Result<(), LockError>>::new());
     for number in 0..CALLS {
-        let request = client.locks.lock(format!("burst:{}:{number}", began.as_nanos())).ttl(TTL);
+        let request = client.locks.lock(format!("burst:{}:{number}", began.as_nanos())).ttl(*TTL);
         let request = if number % 2 == 0 { request.fenced() } else { request };
         calls.spawn(async move {
             let guard = request.await?;
             if number % HOLDING == 0 {
-                guard.run(sleep(TTL)).await?;
+                guard.run(sleep(*TTL)).await?;
             }
             guard.release().await
         });

@@ -19,8 +19,8 @@ pub(crate) async fn run(client: Arc<Client>, mut random: Rng) {
     while !client.is_stopped() {
         let message = now().as_secs() + 1;
         sleep(Duration::from_secs(message).saturating_sub(now())).await;
-        let request = client.locks.lock(format!("message:{message}")).ttl(TTL).once(PERIOD);
-        match request.wait(TTL * random.u32(..3)).await {
+        let request = client.locks.lock(format!("message:{message}")).ttl(*TTL).once(PERIOD);
+        match request.wait(*TTL * random.u32(..3)).await {
             Ok(guard) => handle(&client.log, message, guard, &mut random).await,
             Err(error) if error.is_done() => {
                 client.log.record(Event::Delivered { message, step: Delivery::Skipped });

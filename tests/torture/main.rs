@@ -29,9 +29,10 @@ mod testbed;
 mod topology;
 mod workload;
 
+use std::env;
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand};
@@ -52,7 +53,12 @@ const PLAIN_KEYS: usize = 4;
 /// the second.
 const PAIR: [history::Key; 2] = [PLAIN_KEYS, PLAIN_KEYS + 1];
 const KEYS: usize = PLAIN_KEYS + PAIR.len();
-const TTL: Duration = Duration::from_secs(1);
+/// The ttl of all locks: one second, or as many as `TORTURE_TTL` says, which the clients inherit. A lease gets routine
+/// renewals only from two seconds on.
+static TTL: LazyLock<Duration> = LazyLock::new(|| {
+    let seconds = env::var("TORTURE_TTL").map_or(Ok(1), |seconds| seconds.parse());
+    Duration::from_secs(seconds.expect("TORTURE_TTL is a number of seconds"))
+});
 /// How much longer a key lives while clients wait for the lock; its value ends in `!` then. In this time, they
 /// can take the lock.
 const GRACE: Duration = Duration::from_secs(1);

@@ -176,7 +176,7 @@ pub(crate) fn uptime(info: &str) -> Duration {
 /// Whether a Redlock server is eligible: it may have forgotten its votes when it started.
 pub(crate) fn is_eligible(uptime: Duration) -> bool {
     // Redis rounds both its start time and its uptime to whole seconds.
-    uptime > TTL + Duration::from_secs(1)
+    uptime > *TTL + Duration::from_secs(1)
 }
 
 impl Rule {

@@ -52,6 +52,10 @@ pub(crate) enum Usage {
     Unfenced,
     /// A guard with `hot`, which has no fence either.
     Hot,
+    /// A guard with `min_hold`, whose key a late renewal must not prolong.
+    Kept,
+    /// A guard with `renew(false)`, whose body ends within its ttl.
+    Unrenewed,
     /// A guard that is forgotten, so that only `max_hold` ends it.
     Forget,
 }
@@ -66,7 +70,9 @@ impl Operation {
         let usage = match random.u8(..40) {
             0 => Usage::Forget,
             1..14 => Usage::Attribute,
-            14..27 => Usage::Guard,
+            14..25 => Usage::Guard,
+            25 => Usage::Kept,
+            26 => Usage::Unrenewed,
             _ => Usage::Unfenced,
         };
         let wait = match random.u8(..4) {
@@ -74,7 +80,8 @@ impl Operation {
             1 => millis(random.u64(..300)),
             _ => millis(random.u64(..4_000)),
         };
-        let longest = if random.u8(..4) == 0 { LONG } else { SHORT };
+        let long = if usage == Usage::Unrenewed { LONG / 4 } else { LONG } * TTL.as_secs();
+        let longest = if random.u8(..4) == 0 { long } else { SHORT };
         Self {
             client: Arc::clone(client),
             attempt: client.next_attempt(),
@@ -128,12 +135,16 @@ impl Operation {
         };
         let request =
             if self.limit == SHARED { request.shared() } else { request.permits(self.limit) };
-        let request = request.ttl(TTL).wait(self.wait);
+        let request = request.ttl(*TTL).wait(self.wait);
         match self.usage {
             Usage::Attribute => self.locked().await,
-            Usage::Guard | Usage::Unfenced | Usage::Hot => {
+            Usage::Guard | Usage::Unfenced | Usage::Hot | Usage::Kept | Usage::Unrenewed => {
                 let request = match self.usage {
                     Usage::Guard => request.fenced(),
+                    Usage::Kept => {
+                        request.fenced().min_hold((self.length + millis(SHORT)).min(*TTL))
+                    }
+                    Usage::Unrenewed => request.fenced().renew(false),
                     Usage::Hot => request.hot(),
                     _ => request,
                 };
@@ -153,7 +164,7 @@ impl Operation {
 
     #[redis_lock(
         key = "torture:<self.key>",
-        ttl = TTL,
+        ttl = *TTL,
         wait = self.wait,
         manager = self.client.locks,
         lease = lease

@@ -104,7 +104,7 @@ impl Topology {
     /// Returns how long the lock of a dead client lasts at most. A new leader of etcd prolongs all leases, the
     /// shortest of which have two seconds.
     pub(crate) fn ttl(self) -> Duration {
-        if matches!(self, Self::Etcd | Self::ZooKeeper) { 5 * TTL } else { TTL }
+        if matches!(self, Self::Etcd | Self::ZooKeeper) { 5 * *TTL } else { *TTL }
     }
 
     /// Returns a substring by which a proxy recognizes a request for a lock.

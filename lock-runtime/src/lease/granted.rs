@@ -136,6 +136,27 @@ impl GrantedLease {
         action
     }
 
+    /// Returns whether to send a routine renewal now.
+    pub(super) fn begin_routine(&self) -> bool {
+        let action = self.step(Event::Routine, self.clock.now());
+        if let Action::Stop(cause) = action {
+            self.stop_holder(cause);
+        }
+        action == Action::Renew
+    }
+
+    /// Applies the outcome of a routine renewal.
+    pub(super) fn finish_routine(&self, event: Event, now: Instant) -> Action {
+        let action = self.state().end_routine(event, now);
+        self.renewed.notify_waiters();
+        action
+    }
+
+    /// See [`LeaseState::age_if_stale`].
+    pub(super) fn age_if_stale(&self, now: Instant) -> Option<Duration> {
+        self.state().age_if_stale(now)
+    }
+
     pub(crate) fn renewal_in_flight(&self) -> bool {
         self.state().renewal_in_flight()
     }

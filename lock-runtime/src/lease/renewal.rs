@@ -5,8 +5,12 @@
 //! earlier, so no other client can be granted the lock before the [`deadline`](LeaseState::deadline). Counting from the
 //! reply would be unsafe: after a reply that took ten seconds, the lease would outlast the key by as much.
 //!
-//! With a ttl of 30 s, the deadline is 28.2 s after the request. A renewal is due after about 19 s. If it fails, it is
-//! repeated within about a second, and if it has no reply after 2.35 s, another one is sent beside it.
+//! With a ttl of 30 s, the deadline is 28.2 s after the request. Two kinds of renewal move it:
+//!
+//! - A *routine* renewal is sent about once a second. It lets the holder learn of a loss soon, and keeps nearly the whole
+//!   lease in reserve for an outage. Nothing depends on it, so it is never repeated, and its failure changes nothing.
+//! - The *backstop* is due when the last confirmation is about 19 s old. If it fails, it is repeated within about a
+//!   second, and if it has no reply after 2.35 s, another one is sent beside it.
 //!
 //! A lost lease stays lost. All instants belong to one clock, which also counts while the machine is suspended.
 
@@ -23,6 +27,9 @@ use crate::error::LossCause;
 /// retry.
 const ROUND_TRIPS: u32 = 3;
 
+/// How often the watchdog looks for leases that need a routine renewal.
+pub(super) const ROUTINE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// An event in the life of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
@@ -36,6 +43,8 @@ pub enum Event {
         /// What "soon" means: within `validity / divisor`. With 1, the lease is renewed whenever it is due.
         divisor: u32,
     },
+    /// The lease was chosen for a routine renewal, whose outcome goes to [`LeaseState::end_routine`].
+    Routine,
     /// The store confirmed the renewal that was sent after this instant.
     Renewed {
         /// An instant before the renewal was sent.
@@ -82,12 +91,15 @@ pub struct LeaseState {
     is_last_ttl: bool,
     /// When the lease ends unless its call is polled again; see [`note_poll`](Self::note_poll).
     stalls_at: Option<Instant>,
-    /// When the next renewal is due.
+    /// When the backstop is due.
     renew_at: Instant,
     /// How long the reply to the last confirmed request took.
     round_trip: Duration,
-    /// Renewals whose replies are pending.
+    /// Renewals whose replies are pending, without a routine one.
     in_flight: usize,
+    /// Whether the reply to a routine renewal is pending. It is counted apart, because it may hang on a dead connection,
+    /// and must not hold up the renewal that follows an alarm.
+    is_in_routine: bool,
     jitter: Jitter,
 }
 
@@ -107,6 +119,7 @@ impl LeaseState {
             renew_at: renewal_due(validity, sent, round_trip, &mut jitter),
             round_trip,
             in_flight: 0,
+            is_in_routine: false,
             jitter,
         }
     }
@@ -186,13 +199,26 @@ impl LeaseState {
 
     /// Whether a renewal is in flight, which a release must not overtake.
     pub fn renewal_in_flight(&self) -> bool {
-        self.in_flight > 0
+        self.in_flight > 0 || self.is_in_routine
+    }
+
+    /// Returns the age of the last confirmation, if the lease should get a routine renewal: after a thirtieth of its ttl,
+    /// so that a long ttl saves requests, but no sooner than after a second, so that a short body needs none.
+    pub(super) fn age_if_stale(&self, now: Instant) -> Option<Duration> {
+        let age = validity(self.terms.ttl).saturating_sub(self.margin(now));
+        // A tenth less, or a lease that was renewed at the last tick of the timer would just miss this one.
+        let is_stale = age >= (self.terms.ttl / 30).max(ROUTINE_INTERVAL) * 9 / 10;
+        (is_stale && self.phase == Phase::Held && self.may_begin_routine()).then_some(age)
+    }
+
+    fn may_begin_routine(&self) -> bool {
+        self.terms.renew && !self.renewal_in_flight()
     }
 
     /// Returns the instant from which the lease counts, if another call may go on under it. That is not so while a
     /// renewal is due or in flight: each call would send the renewal anew, and might end before its reply.
     pub(crate) fn counts_from_if_fresh(&self, now: Instant) -> Option<Instant> {
-        let is_fresh = self.in_flight == 0 && now < self.renew_at;
+        let is_fresh = !self.renewal_in_flight() && now < self.renew_at;
         self.expires_at.checked_sub(validity(self.terms.ttl)).filter(|_| is_fresh)
     }
 
@@ -218,6 +244,16 @@ impl LeaseState {
         if matches!(event, Event::Renewed { .. } | Event::NotOurs | Event::RenewalFailed) {
             self.in_flight = self.in_flight.saturating_sub(1);
         }
+        self.apply(event, now)
+    }
+
+    /// Applies the outcome of a routine renewal. A failure leaves the time of the backstop alone.
+    pub fn end_routine(&mut self, outcome: Event, now: Instant) -> Action {
+        self.is_in_routine = false;
+        self.apply(if outcome == Event::RenewalFailed { Event::Check } else { outcome }, now)
+    }
+
+    fn apply(&mut self, event: Event, now: Instant) -> Action {
         if self.phase != Phase::Held {
             return Action::Nothing;
         }
@@ -240,7 +276,13 @@ impl LeaseState {
             {
                 self.renew(now)
             }
-            Event::Check | Event::Tick | Event::RenewEarly { .. } => Action::Nothing,
+            Event::Routine if self.may_begin_routine() => {
+                self.is_in_routine = true;
+                Action::Renew
+            }
+            Event::Check | Event::Tick | Event::RenewEarly { .. } | Event::Routine => {
+                Action::Nothing
+            }
             Event::Renewed { sent } => {
                 let validity = validity(self.terms.ttl);
                 let expires_at = sent + validity;
@@ -282,7 +324,7 @@ impl LeaseState {
     }
 }
 
-/// Returns when a lease that counts from `sent` is due for renewal: after 63 to 70 % of its
+/// Returns when a lease that counts from `sent` is due for its backstop: after 63 to 70 % of its
 /// validity, at random, so that leases taken together are not renewed together for ever. If the last
 /// round trip took long, the renewal is due earlier, so that there is time for another one.
 fn renewal_due(
@@ -508,6 +550,33 @@ mod tests {
             Action::Nothing,
             "in flight"
         );
+    }
+
+    #[test]
+    fn is_stale_after_a_second_or_a_thirtieth_of_its_ttl() {
+        for (ttl, after) in [(3_000, 900), (30_000, 900), (600_000, 18_000)] {
+            let (lease, sent) = lease(terms(MS * ttl));
+            assert_eq!(lease.age_if_stale(sent + MS * (after - 1)), None);
+            assert_eq!(lease.age_if_stale(sent + MS * after), Some(MS * after));
+        }
+        let (unrenewed, sent) = lease(Terms { renew: false, ..terms(MS * 30_000) });
+        assert_eq!(unrenewed.age_if_stale(sent + MS * 2_000), None);
+    }
+
+    #[test]
+    fn routine_renewal_leaves_the_backstop_and_the_alarm_alone() {
+        let (mut lease, sent) = lease(terms(MS * 30_000));
+        let (backstop, now) = (lease.next_tick().unwrap(), sent + MS * 1_000);
+        assert_eq!(lease.step(Event::Routine, now), Action::Renew);
+        assert_eq!(lease.end_routine(Event::RenewalFailed, now), Action::Nothing);
+        assert_eq!(lease.step(Event::Routine, now), Action::Renew);
+
+        // This one hangs.
+        assert_eq!(lease.step(Event::Routine, now), Action::Nothing);
+        assert!(lease.renewal_in_flight() && lease.counts_from_if_fresh(now).is_none());
+        assert_eq!(lease.next_tick(), Some(backstop));
+        assert_eq!(lease.clone().step(Event::RenewEarly { divisor: 1 }, now), Action::Renew);
+        assert_eq!(lease.step(Event::Tick, backstop), Action::Renew);
     }
 
     #[test]

@@ -6,7 +6,8 @@
 //!
 //! There is no task or timer for each lease, because most locks are released long before their first renewal. A lease
 //! is one entry in the [`Schedule`], and the thread sleeps until the first entry is due. Taking a lock wakes the thread
-//! only if it would otherwise sleep too long.
+//! only if it would otherwise sleep too long. While locks are held, one more timer [ticks](tick) each second, for the
+//! routine renewals and the probes.
 //!
 //! From top to bottom: [`Watchdog`] is the handle that callers use, [`Worker`] is what they share with the thread and
 //! does the renewals, and [`start_thread`] and [`run`] are the thread itself.
@@ -20,28 +21,26 @@ use std::ops::ControlFlow;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use std::{io, mem, process, thread};
 
 use contract::internal::{
-    Clock, IS_MANAGER_THREAD, StoreErrorExt as _, catch_panic, lock, log_panic, patience,
-    restart_after_panic,
+    Clock, IS_MANAGER_THREAD, Jitter, OnDrop, StoreErrorExt as _, catch_panic, lock, log_panic,
+    patience, restart_after_panic,
 };
 use contract::{Alarm, Batching, BoxFuture, Owned, Renewal, Renewed, Store, StoreError};
 use tokio::runtime;
 use tokio::sync::Notify;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::backlog::Backlog;
 use super::granted::GrantedLease;
 use super::release::ReleaseJob;
-use super::renewal::{Action, Event};
+use super::renewal::{Action, Event, ROUTINE_INTERVAL};
+use super::routine::Routine;
 use super::schedule::{Due, Schedule};
 use crate::error::LossCause;
-
-/// How often the store is probed while locks are held. Without probes, a holder would learn only at its next renewal
-/// that a restarted server has forgotten its lock, which is 19 s later with a ttl of 30 s.
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The handle of the thread, which ends when this is closed or dropped, and no release is pending.
 pub(crate) struct Watchdog(Arc<Worker>);
@@ -56,7 +55,9 @@ impl Watchdog {
             running: AtomicBool::new(false),
             agenda: Mutex::default(),
             wake: Notify::new(),
-            resume_probes: Notify::new(),
+            resume_ticks: Notify::new(),
+            probe_is_due: Notify::new(),
+            routine: Routine::default(),
             holders_stopped: CancellationToken::new(),
             backlog: Arc::new(Backlog::new()),
         }))
@@ -86,7 +87,7 @@ impl Watchdog {
     pub(crate) fn watch(&self, lease: &Arc<GrantedLease>) {
         let mut agenda = self.0.agenda();
         if mem::take(&mut agenda.is_idle) {
-            self.0.resume_probes.notify_one();
+            self.0.resume_ticks.notify_one();
         }
         if let Some(tick) = agenda.schedule.add(lease)
             && agenda.sleeps_beyond(tick, self.0.clock)
@@ -183,8 +184,10 @@ struct Worker {
     agenda: Mutex<Agenda>,
     /// Notified when the thread has to wake earlier than planned.
     wake: Notify,
-    /// Notified when a lease begins while probes are suspended.
-    resume_probes: Notify,
+    /// Notified when a lease begins while [`tick`] is suspended.
+    resume_ticks: Notify,
+    probe_is_due: Notify,
+    routine: Routine,
     holders_stopped: CancellationToken,
     backlog: Arc<Backlog>,
 }
@@ -197,7 +200,7 @@ struct Agenda {
     /// Whether to renew all leases at once, because the store may have lost them.
     alarm: bool,
     schedule: Schedule,
-    /// Whether probes are suspended, because no lock is held.
+    /// Whether [`tick`] is suspended, because no lock is held.
     is_idle: bool,
     /// Work that other tasks have handed to the thread.
     tasks: Vec<BoxFuture<'static, ()>>,
@@ -211,6 +214,14 @@ impl Agenda {
     fn sleeps_beyond(&self, tick: Instant, clock: Clock) -> bool {
         self.asleep_until.is_none_or(|until| tick < until || until <= clock.now())
     }
+}
+
+/// Why a lease is renewed; see [`renewal`](super::renewal).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reason {
+    Routine,
+    /// Its backstop is due, or the store has raised the alarm.
+    Due,
 }
 
 impl Worker {
@@ -248,17 +259,30 @@ impl Worker {
     }
 
     /// Sends renewals, and applies the result of each as soon as it is known.
-    async fn renew(self: Arc<Self>, leases: Vec<Arc<GrantedLease>>) {
+    async fn renew(self: Arc<Self>, leases: Vec<Arc<GrantedLease>>, reason: Reason) {
         let renewals: Vec<Renewal> = leases.iter().map(|lease| lease.renewal()).collect();
         // Read before the request, because the lease counts from here.
         let sent = self.clock.now();
-        let report = |index: usize, result| self.finish_renewal(&leases[index], sent, result);
+        let report =
+            |index: usize, result| self.finish_renewal(&leases[index], reason, sent, result);
         // After a panic, the leases have no result, and are renewed again as if the reply were lost.
         let renew = async { self.store.renew(&renewals, &report).await };
         catch_panic("renewal", patience::unlimited(renew)).await;
     }
 
-    fn finish_renewal(&self, lease: &GrantedLease, sent: Instant, result: Renewed) {
+    /// Sends the routine renewals for one server. A lease that has ended or is being renewed by now is left out.
+    async fn renew_routinely(self: Arc<Self>, shard: u64, leases: Vec<Arc<GrantedLease>>) {
+        let _ended = OnDrop(|| self.routine.end(shard));
+        for batch in leases.chunks(self.batching().size) {
+            let mut batch = batch.to_vec();
+            batch.retain(|lease| lease.begin_routine());
+            if !batch.is_empty() {
+                Arc::clone(&self).renew(batch, Reason::Routine).await;
+            }
+        }
+    }
+
+    fn finish_renewal(&self, lease: &GrantedLease, reason: Reason, sent: Instant, result: Renewed) {
         // Read before the renewal is applied, to report how close the lease came to a loss.
         let margin = lease.margin();
         let event = match result {
@@ -269,11 +293,17 @@ impl Worker {
             }
             Ok(Owned::No) => Event::NotOurs,
             Err(error) => {
-                lease.report_failed_renewal(&error, self.store.name());
+                match reason {
+                    Reason::Routine => self.routine.report_failure(&error, self.store.name()),
+                    Reason::Due => lease.report_failed_renewal(&error, self.store.name()),
+                }
                 Event::RenewalFailed
             }
         };
-        let action = lease.finish_renewal(event, self.clock.now());
+        let action = match reason {
+            Reason::Routine => lease.finish_routine(event, self.clock.now()),
+            Reason::Due => lease.finish_renewal(event, self.clock.now()),
+        };
         if let Action::Stop(cause) = action {
             lease.stop_holder(cause);
         }
@@ -330,7 +360,7 @@ impl Worker {
             shards.entry(self.store.shard(&lease.key)).or_default().push(lease);
         }
         for batch in shards.values().flat_map(|shard| shard.chunks(self.batching().size)) {
-            tokio::spawn(Arc::clone(self).renew(batch.to_vec()));
+            tokio::spawn(Arc::clone(self).renew(batch.to_vec(), Reason::Due));
         }
         let (tasks, next) = {
             let mut agenda = self.agenda();
@@ -446,23 +476,44 @@ async fn run_store(worker: Arc<Worker>) {
     restart_after_panic("store", || worker.store.start(alarm(&worker))).await;
 }
 
-/// Probes the store while locks are held. An idle manager sends nothing, so that a serverless database can sleep.
+/// Starts the routine renewals and a probe each second, while locks are held. An idle manager sends nothing, so that a
+/// serverless database can sleep.
+///
+/// This awaits neither of them. A probe waits for all servers, so one silent master would delay the renewals on the
+/// others.
+async fn tick(worker: &Arc<Worker>) {
+    loop {
+        // The random part keeps instances that have started together from ticking together.
+        sleep(Jitter::random().up_to(ROUTINE_INTERVAL)).await;
+        loop {
+            sleep(ROUTINE_INTERVAL).await;
+            let leases = {
+                let mut agenda = worker.agenda();
+                agenda.is_idle = agenda.schedule.next().is_none();
+                if agenda.is_idle {
+                    break;
+                }
+                agenda.schedule.leases()
+            };
+            for (shard, leases) in worker.routine.begin(leases, &*worker.store, worker.clock.now())
+            {
+                tokio::spawn(Arc::clone(worker).renew_routinely(shard, leases));
+            }
+            worker.probe_is_due.notify_one();
+        }
+        worker.resume_ticks.notified().await;
+    }
+}
+
+/// Probes the store after each [`tick`]. That notices a restart or a failover also for the leases that have no routine
+/// renewal for a while: those with a long ttl, and those of a manager that holds thousands.
 async fn probe(worker: Arc<Worker>) {
     let alarm = alarm(&worker);
     loop {
-        tokio::time::sleep(PROBE_INTERVAL).await;
-        let is_idle = {
-            let mut agenda = worker.agenda();
-            agenda.is_idle = agenda.schedule.next().is_none();
-            agenda.is_idle
-        };
-        if is_idle {
-            worker.resume_probes.notified().await;
-        } else {
-            // A late reply is no failure, and must not be logged as one.
-            let probe = patience::unlimited(async { worker.store.probe(&alarm).await });
-            catch_panic("probe", probe).await;
-        }
+        worker.probe_is_due.notified().await;
+        // A late reply is no failure, and must not be logged as one.
+        let probe = patience::unlimited(async { worker.store.probe(&alarm).await });
+        catch_panic("probe", probe).await;
     }
 }
 
@@ -474,7 +525,7 @@ async fn run(worker: &Arc<Worker>) {
             tokio::select! {
                 biased;
                 () = worker.wake.notified() => {}
-                () = tokio::time::sleep(left.unwrap_or_default()), if left.is_some() => {}
+                () = sleep(left.unwrap_or_default()), if left.is_some() => {}
             }
         }
         worker.backlog.emptied().await;
@@ -483,5 +534,6 @@ async fn run(worker: &Arc<Worker>) {
         biased;
         () = leases => {}
         () = worker.backlog.run(&worker.store) => {}
+        () = tick(worker) => {}
     }
 }

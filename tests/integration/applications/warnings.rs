@@ -146,6 +146,25 @@ async fn warns_of_what_a_dropped_caller_leaves_undone() {
 }
 
 #[tokio::test]
+async fn logs_one_line_for_a_short_outage_of_many_locks() {
+    if !records_warnings().await {
+        return;
+    }
+    tokio::time::pause();
+    let store = TestStore::new();
+    let guard = store.manager().lock_all((0..200).map(|key| key.to_string())).await.unwrap();
+    for _ in 0..2 {
+        sleep(Duration::from_secs(5)).await;
+        store.disconnect();
+        sleep(Duration::from_secs(5)).await;
+        store.reconnect();
+    }
+    guard.release().await.unwrap();
+    let [warning] = take_warnings().try_into().unwrap();
+    assert!(warning.contains("a routine renewal has failed"), "{warning}");
+}
+
+#[tokio::test]
 async fn names_current_when_only_the_attribute_has_a_manager() {
     #[redis_lock(key = "price", ttl = "30s", manager = locks)]
     async fn change(locks: &LockManager) -> Result<bool, LockError> {

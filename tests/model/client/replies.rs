@@ -18,15 +18,17 @@ impl Client {
         } else {
             Event::RenewalFailed
         };
-        self.finish_renewal(token, event, tick);
+        self.finish_renewal(token, event, sent, tick);
     }
 
-    fn finish_renewal(&mut self, token: Token, event: Event, tick: u64) {
+    fn finish_renewal(&mut self, token: Token, event: Event, sent: u64, tick: u64) {
         let is_current = self.token() == token;
-        if let Phase::Holding(lease, _) = &mut self.phase
-            && is_current
-            && let Action::Stop(_) = lease.step(event, at(tick))
-        {
+        let (Phase::Holding(lease, grant), true) = (&mut self.phase, is_current) else { return };
+        let action = match grant.routine.take_if(|routine| *routine == sent) {
+            Some(_) => lease.end_routine(event, at(tick)),
+            None => lease.step(event, at(tick)),
+        };
+        if let Action::Stop(_) = action {
             self.release(None);
         }
     }
@@ -43,7 +45,7 @@ impl Client {
             What::Reply(Outcome::TakenFree(is_taken)) => {
                 let Phase::TakingFree { sent, wait_until } = self.phase else { return };
                 if is_taken {
-                    let grant = Grant { fence: 0, contended: false, flushes };
+                    let grant = Grant { fence: 0, contended: false, flushes, routine: None };
                     self.granted(at(sent), grant, tick, setup);
                 } else {
                     self.wait(wait_until, tick, setup);
@@ -57,7 +59,7 @@ impl Client {
                 let is_held = renewed != Renewed::No;
                 let event =
                     if is_held { Event::Renewed { sent: at(sent) } } else { Event::NotOurs };
-                self.finish_renewal(token, event, tick);
+                self.finish_renewal(token, event, sent, tick);
             }
             What::Message(..) | What::Reply(_) => {}
         }
@@ -68,7 +70,12 @@ impl Client {
         let (sent, message) = (*sent, message.take());
         match reply {
             Reply::Granted { fence, contended, .. } => {
-                self.granted(at(sent), Grant { fence, contended, flushes }, tick, setup);
+                self.granted(
+                    at(sent),
+                    Grant { fence, contended, flushes, routine: None },
+                    tick,
+                    setup,
+                );
             }
             Reply::Queued { poll_in, free_in, place } => {
                 let [poll_in, free_in] =
@@ -96,7 +103,8 @@ impl Client {
                     Message::Free(ms) => waiter::Message::Free(Duration::from_millis(ms)),
                 };
                 if let Some((sent, fence)) = waiter.receive(message, at(tick)) {
-                    let grant = Grant { fence: fence.get(), contended: true, flushes };
+                    let grant =
+                        Grant { fence: fence.get(), contended: true, flushes, routine: None };
                     self.granted(sent, grant, tick, setup);
                 }
             }
@@ -106,11 +114,11 @@ impl Client {
 
     fn granted(&mut self, sent: Instant, grant: Grant, tick: u64, setup: &Setup) {
         let sent = if setup.has(Bug::LeaseFromReply) { at(tick) } else { sent };
-        let Setup { ttl, renew, .. } = *setup;
+        let Setup { ttl, renew, max_hold, .. } = *setup;
         if at(tick) - sent >= validity(ttl) {
             return self.abandon();
         }
-        let terms = Terms { ttl, renew, max_hold: None, min_hold: Duration::ZERO };
+        let terms = Terms { ttl, renew, max_hold, min_hold: Duration::ZERO };
         let lease = LeaseState::granted(terms, sent, at(tick), 1);
         self.phase = Phase::Holding(lease, grant);
     }

@@ -61,7 +61,7 @@ fn confirmed(time: u64, attempt: Attempt, value: u64) -> Entry {
 
 /// An observation with a full ttl.
 fn seen(time: u64, token: &str) -> Entry {
-    seen_with_ttl(time, token, Some(TTL))
+    seen_with_ttl(time, token, Some(*TTL))
 }
 
 fn seen_with_ttl(time: u64, token: &str, left: Option<Duration>) -> Entry {
@@ -90,7 +90,7 @@ fn healed(time: u64, fault: usize) -> Entry {
 }
 
 fn verdict(history: &[Entry], loses_locks: bool) -> Verdict {
-    verdict_under(history, &Rules { ttl: TTL, loses_locks, failovers: false })
+    verdict_under(history, &Rules { ttl: *TTL, loses_locks, failovers: false })
 }
 
 fn verdict_under(history: &[Entry], rules: &Rules) -> Verdict {
@@ -100,7 +100,7 @@ fn verdict_under(history: &[Entry], rules: &Rules) -> Verdict {
 
 /// Returns the violations of a history with failovers.
 fn kinds_with_failovers(history: &[Entry]) -> Vec<Kind> {
-    let verdict = verdict_under(history, &Rules { ttl: TTL, loses_locks: true, failovers: true });
+    let verdict = verdict_under(history, &Rules { ttl: *TTL, loses_locks: true, failovers: true });
     verdict.violations.iter().map(|violation| violation.kind).collect()
 }
 

@@ -59,8 +59,8 @@ impl GrantedLease {
         self.report(|| {
             self.is_failing.store(false, Ordering::Relaxed);
             self.meter.renewed(self.spec.template, Some(margin));
-            // A healthy renewal has about a third of the ttl left. This one was close to a loss, so the operator should
-            // know.
+            // Even the backstop has about a third of the ttl left. This renewal was close to a loss, so the operator
+            // should know.
             if margin < self.spec.terms.ttl / 10 {
                 log!(warn, self, ?margin, "renewed late");
             } else {

@@ -1,7 +1,8 @@
 //! [`Monitor`]: notices when a server may have lost its locks.
 //!
 //! A restart or a failover leads to a new connection. When the monitor sees one, the manager renews all leases at once.
-//! Otherwise, a holder would work on without its lock until its next renewal, up to two thirds of the ttl later.
+//! Otherwise, a holder would work on without its lock until its next renewal, which with a long ttl or with many
+//! locks is far more than a second later.
 
 use std::mem;
 use std::sync::Mutex;

@@ -1,0 +1,67 @@
+//! [`Routine`]: chooses the leases for the [routine renewals](super::renewal) of each second.
+//!
+//! The backstop keeps a lease alive without them. So they are limited to what a store does not feel, also while it is in
+//! trouble.
+
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use contract::internal::{Throttle, lock};
+use contract::{Store, StoreError};
+
+use super::granted::GrantedLease;
+
+/// The most routine renewals of a manager in a second. PostgreSQL writes a row for each, so a thousand leases would
+/// otherwise multiply its write-ahead log. With more leases, each is renewed less often.
+const MAX_LEASES: usize = 100;
+
+/// What the routine renewals of a manager share.
+#[derive(Debug, Default)]
+pub(super) struct Routine {
+    /// The servers that have yet to reply. They get no further batch, because each one that hangs may occupy a backend.
+    busy: Mutex<BTreeSet<u64>>,
+    failures: Throttle,
+}
+
+impl Routine {
+    /// Returns the stalest of `leases` for each server that is not busy. Those servers are then busy until
+    /// [`end`](Self::end).
+    pub(super) fn begin(
+        &self,
+        leases: Vec<Arc<GrantedLease>>,
+        store: &dyn Store,
+        now: Instant,
+    ) -> BTreeMap<u64, Vec<Arc<GrantedLease>>> {
+        let with_age = |lease: Arc<GrantedLease>| Some((lease.age_if_stale(now)?, lease));
+        let mut stale: Vec<_> = leases.into_iter().filter_map(with_age).collect();
+        stale.sort_by_key(|(age, _)| Reverse(*age));
+        let mut busy = lock(&self.busy);
+        let with_shard = stale.into_iter().map(|(_, lease)| (store.shard(&lease.key), lease));
+        let mut batches = BTreeMap::<_, Vec<_>>::new();
+        // Filtered before the limit applies, or the leases of a silent server would use it up, being the oldest.
+        for (shard, lease) in with_shard.filter(|(shard, _)| !busy.contains(shard)).take(MAX_LEASES)
+        {
+            batches.entry(shard).or_default().push(lease);
+        }
+        busy.extend(batches.keys());
+        batches
+    }
+
+    /// Records that the batch of a server has ended.
+    pub(super) fn end(&self, shard: u64) {
+        lock(&self.busy).remove(&shard);
+    }
+
+    /// Logs a failure for the whole store. No lock is at risk before its backstop fails too, so a short restart of the
+    /// server must neither log a line for each lock, nor count in the metrics and raise an alert.
+    pub(super) fn report_failure(&self, error: &StoreError, store: &str) {
+        if self.failures.allows() {
+            tracing::warn!(store, %error, "a routine renewal has failed; the locks have time for further tries");
+        }
+    }
+}
