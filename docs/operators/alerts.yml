@@ -16,6 +16,7 @@ groups:
         annotations:
           summary: "Holders of {{ $labels.lock }} were stopped: {{ $labels.cause }}"
       - alert: LockRenewalsFail
+        # A routine renewal that fails is not counted, so a short restart of the store does not raise this alert.
         expr: sum by (store) (rate(lock_renewals_total{outcome="failed"}[5m])) > 0
         for: 1m
         annotations:
