@@ -63,14 +63,16 @@ fn is_outermost(value: &Expr, func: &Func) -> Result<()> {
     )
 }
 
-/// Rejects a borrowed parameter, unless only the arguments of the attribute use it. The caller evaluates those. Even a
+/// Rejects a borrowed parameter, unless only the arguments of the attribute use it. Those are evaluated before the task starts. Even a
 /// parameter that nothing uses may stand for something that has to last, as a `&MutexGuard` does.
 fn without_borrows(args: &Args, func: &Func) -> Result<()> {
     let written = args.tokens.to_string();
     let is_for_attribute = |param: &Param| {
         let name = param.ident.unraw();
-        let is_placeholder =
-            ['>', '.', ':'].iter().any(|end| written.contains(&format!("<{name}{end}")));
+        // In a key's template, or in the text of `format!`.
+        let is_placeholder = [('<', '>'), ('<', '.'), ('<', ':'), ('{', '}'), ('{', ':')]
+            .iter()
+            .any(|(start, end)| written.contains(&format!("{start}{name}{end}")));
         (is_placeholder || mentions(args.tokens.clone(), &name)) && !func.body_uses(param)
     };
     let borrowed = func.params().into_iter().filter(|it| it.needs_caller && !is_for_attribute(it));

@@ -190,3 +190,16 @@ fn fails_without_a_runtime() {
     let error = harness::without_runtime(LockManager::in_memory().scope(work())).unwrap_err();
     assert!(error.to_string().contains("needs a Tokio runtime"), "{error}");
 }
+
+#[tokio::test]
+async fn accepts_a_borrow_in_a_formatted_key_and_an_owned_closure() {
+    #[redis_lock(key = format!("pay:{id}"), ttl = "30s", on_cancel = "finish")]
+    async fn pay(
+        id: &str,
+        measure: Box<dyn for<'a> Fn(&'a str) -> usize + Send>,
+    ) -> Result<usize, LockError> {
+        Ok(measure("paid"))
+    }
+
+    assert_eq!(LockManager::in_memory().scope(pay("7", Box::new(str::len))).await.unwrap(), 4);
+}

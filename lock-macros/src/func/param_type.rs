@@ -3,7 +3,7 @@
 //! A macro cannot look behind an alias or into a struct. So any type that is not listed here may be a guard.
 
 use syn::visit_mut::{self, VisitMut};
-use syn::{FnArg, Lifetime, PathArguments, ReceiverKind, Type};
+use syn::{BoundLifetimes, FnArg, Lifetime, PathArguments, ReceiverKind, Type};
 
 use super::argument;
 
@@ -44,13 +44,15 @@ pub(super) fn needs_caller(input: &FnArg) -> bool {
         || matches!(input, FnArg::Receiver(it) if matches!(it.kind, ReceiverKind::Reference(_, None, _)))
 }
 
-/// Whether a type borrows. The references in `Fn(&str)` and `fn(&str)` are not held by the value, so they do not count.
+/// Whether a type borrows. The references in `for<'a> Fn(&'a str)` and `fn(&str)` are not held by the value, so they do not count.
 struct Borrow(bool);
 
 impl VisitMut for Borrow {
     fn visit_lifetime_mut(&mut self, lifetime: &mut Lifetime) {
         self.0 |= lifetime.ident != "static";
     }
+
+    fn visit_bound_lifetimes_mut(&mut self, _: &mut BoundLifetimes) {}
 
     fn visit_type_mut(&mut self, ty: &mut Type) {
         self.0 |= matches!(ty, Type::Reference(reference) if reference.lifetime.is_none());

@@ -22,7 +22,7 @@ use crate::lease::reentry;
 use crate::manager::LockManager;
 use crate::request::LockRequest;
 
-/// Makes a request fail where its body must not or cannot have a task of its own.
+/// Refuses a call under another lock, or outside Tokio.
 pub fn finish_on_cancel(request: LockRequest) -> LockRequest {
     // The outer call drops this one when it loses its lock, and relies on that to stop all of its work.
     if let Some(outer) = reentry::innermost() {

@@ -183,8 +183,8 @@ where
 
 type OrElse<E, R> = (E, fn(&R) -> bool);
 
-/// Runs `body` under the lock. The first argument takes the lock and records the output: [`plain`], [`once`], or its
-/// counterpart for `replay`.
+/// Runs `body` under the lock. `acquiring` and `record` come from [`plain`], [`once`], or its counterpart for
+/// `replay`.
 ///
 /// The bounds on the types are stated where `on_failure` is made: stated here, rustc would report a
 /// missing implementation once for each part of `run(…).await`.
@@ -212,7 +212,7 @@ pub async fn acquire_unless_done(request: LockRequest) -> Option<Acquiring> {
     }
 }
 
-/// Goes on with the lock of a function with `once`, and records a success.
+/// Returns the lock of a function with `once`, and what records a success.
 pub fn once<R>(
     acquired: Acquiring,
     Success { is_success, unread }: Success<R>,

@@ -107,7 +107,7 @@ impl GrantedLease {
                 log!(
                     warn,
                     self,
-                    "a body was stopped half way, because its caller was dropped; to let it end, write \
+                    "a body was stopped half way, because its caller was dropped; to let it finish, write \
                      `on_cancel = \"finish\"`, or put `RunToEnd` around the handler; under another lock, spawn the call"
                 );
             });
