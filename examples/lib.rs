@@ -30,4 +30,5 @@ pub use self::signals::terminated;
 #[doc = include_str!("../docs/reference/postgresql.md")]
 #[doc = include_str!("../docs/reference/redis.md")]
 #[doc = include_str!("../docs/reference/replay.md")]
+#[doc = include_str!("../docs/reference/time.md")]
 struct Guide;

@@ -28,12 +28,6 @@ async fn acquire_on(node: &Node, request: LockRequest) -> LockGuard {
     node.run(move || request.into_future()).await.unwrap()
 }
 
-/// Waits until shortly before a lease is renewed.
-async fn wait_until_due(guard: &LockGuard, ttl: Duration) {
-    let soon = async || guard.remaining() < ttl * 3 / 8;
-    eventually("the lease is about to be renewed", LIMIT, soon).await;
-}
-
 /// Waits until the servers have no keys but the counters of fences.
 async fn wait_until_empty(servers: &[Server]) {
     eventually("no keys are left", LIMIT, async || {

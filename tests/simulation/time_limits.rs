@@ -173,7 +173,8 @@ impl Caller {
                 return Box::pin(async move { guard.run(sleep(SECOND * 40)).await.is_ok() });
             }
             Self::Release => {
-                let guard = locks.lock("k").await.unwrap();
+                // In production, renewals have a connection of their own, and leave that of the release idle.
+                let guard = locks.lock("k").renew(false).await.unwrap();
                 return Box::pin(async { guard.release().await.is_ok() });
             }
             Self::Lookup => return Box::pin(async { locks.holder("k").await.is_ok() }),

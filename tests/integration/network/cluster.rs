@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use harness::{Cluster, Network, ServerBuilder, eventually};
 use lock_runtime::LossCause;
 
-use super::{Data, LIMIT, acquire_on, connect, wait_until_due, wait_until_empty};
+use super::{Data, LIMIT, acquire_on, connect, wait_until_empty};
 use crate::support::{AT_ONCE, PATIENCE, acquire_after_failover, ms, unprefixed, wait_for_waiters};
 
 const TTL: Duration = ms(8_000);
@@ -76,7 +76,6 @@ async fn grants_one_holder_over_a_cut_with_replicas() {
     };
     let cut = async {
         wait_for_waiters(&mut cluster.nodes()[owner].connection().await, "k", 1).await;
-        wait_until_due(&older, TTL).await;
         node.cut();
     };
     let (younger, ()) = tokio::join!(second, cut);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use harness::{Network, Node, Server, redlock_url};
 use tokio::time::sleep;
 
-use super::{acquire_on, connect, wait_until_due, wait_until_empty};
+use super::{acquire_on, connect, wait_until_empty};
 use crate::redlock::assert_stays_fast;
 use crate::support::{
     PATIENCE, RENEWED_TTL, assert_expires, assert_fails, ms, next_renewal, succeed_holder,
@@ -34,7 +34,6 @@ async fn stops_a_holder_without_majority_before_the_next_grant() {
     let outside = warmed(url).await;
 
     let older = acquire_on(&site, inside.lock("k").fenced().ttl(RENEWED_TTL)).await;
-    wait_until_due(&older, RENEWED_TTL).await;
     site.cut();
     let request = outside.lock("k").fenced();
     let ((), younger) =

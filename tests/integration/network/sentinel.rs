@@ -8,7 +8,7 @@ use redis::AsyncTypedCommands as _;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{Data, LIMIT, acquire_on, connect, wait_until_due, wait_until_empty};
+use super::{Data, LIMIT, acquire_on, connect, wait_until_empty};
 use crate::support::{
     LONG_TTL, PATIENCE, acquire_after_failover, assert_fails, draw_fence, ms, shorten, unprefixed,
     wait_until, wait_until_absent, wait_until_renewed_early, warm_up,
@@ -85,7 +85,6 @@ async fn grants_one_holder_over_a_cut_with_replicas() {
     let locks = unprefixed().connect(sentinels.url()).await.unwrap();
 
     let older = acquire_on(old.node(), beside.lock("k").fenced().ttl(TTL).wait(PATIENCE)).await;
-    wait_until_due(&older, TTL).await;
     old.node().cut();
     let younger = acquire_after_failover(&locks, "k", TTL).await;
     assert!(older.is_lost(), "two holders, one of them for {:?} more", older.remaining());

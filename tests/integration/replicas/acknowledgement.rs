@@ -145,7 +145,8 @@ async fn nightly_keeps_a_thousand_leases_with_a_distant_replica() {
 async fn sends_no_wait_with_polls() {
     let (master, _replicas, locks) = setup(patient()).await;
     let mut redis = master.connection().await;
-    let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
+    // A renewal would send `WAIT`.
+    let guard = locks.lock("k").ttl(LONG_TTL).renew(false).await.unwrap();
     let waiting = tokio::spawn(locks.lock("k").ttl(ms(2_000)).wait(PATIENCE).into_future());
     wait_for_waiters(&mut redis, "k", 1).await;
     let log = master.log();

@@ -1,7 +1,7 @@
 //! `SENTINEL FAILOVER` without `replicas`. For a second, the old master accepts writes that the new one never gets.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use harness::{Sentinels, Server, eventually, run};
@@ -166,24 +166,26 @@ async fn ignores_a_hand_over_at_the_old_master() {
     waiter.await.unwrap().unwrap().release().await.unwrap();
 }
 
-/// The renewals are due during the pause.
+/// Leases are renewed each second, so also during the pause.
 #[tokio::test]
 async fn keeps_leases_and_counts_no_renewal_at_the_old_master() {
     let (sentinels, locks) = start().await;
     let requests = (0..10).map(|n| locks.lock(format!("k{n}")).ttl(ms(12_000)).into_future());
     let guards: Vec<_> = join_all(requests).await.into_iter().map(Result::unwrap).collect();
-    // They are due when 4.2 to 3.4 seconds are left.
-    wait_until("renewals are nearly due", async || guards[0].remaining() < ms(4_600)).await;
 
     order_failover(&sentinels).await;
     let mut new = promoted(&sentinels).await.connection().await;
+    let renewed_end = Instant::now() + ms(12_000);
     wait_until("all leases are renewed", async || {
+        let mut are_renewed = true;
         for guard in &guards {
-            let believed = guard.remaining();
-            let stored = ms(pttl(&mut new, guard.key().as_str()).await.unsigned_abs());
-            assert!(believed < stored + ms(5_000), "{believed:?}, but {stored:?} stored");
+            let believed = Instant::now() + guard.remaining();
+            let left = ms(pttl(&mut new, guard.key().as_str()).await.unsigned_abs());
+            let stored = Instant::now() + left;
+            assert!(believed <= stored, "the lease outlasts its key by {:?}", believed - stored);
+            are_renewed &= believed > renewed_end;
         }
-        guards.iter().all(|guard| guard.remaining() > ms(6_000))
+        are_renewed
     })
     .await;
     join_all(guards.into_iter().map(LockGuard::release)).await.into_iter().for_each(Result::unwrap);

@@ -8,6 +8,7 @@ use contract::internal::{StoreErrorExt as _, lock};
 use contract::{
     Acquired, BoxFuture, Claim, Holder, Key, Owned, Release, Renewal, Report, Store, StoreError,
 };
+use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -189,10 +190,17 @@ async fn keeps_the_limits_of_a_hold() {
     assert!(unrenewed.is_lost() && began.elapsed() <= SECOND * 11, "{:?}", began.elapsed());
 }
 
-/// The renewal reaches the store only after the release, and must neither extend nor revive the lock.
+/// The renewal must neither prolong `min_hold` nor revive the lock. The release waits for it, but only for a second.
 #[tokio::test(start_paused = true)]
 async fn releases_beside_a_renewal_that_hangs() {
-    for (min_hold, is_hot) in [(0, false), (10, false), (0, true)] {
+    let (late, too_late) = (SECOND / 2, SECOND * 2);
+    for (min_hold, is_hot, delay, next_at) in [
+        (0, false, late, 3),
+        (0, false, too_late, 4),
+        (10, false, late, 10),
+        (0, true, late, 3),
+        (0, true, too_late, 4),
+    ] {
         let (servers, locks) = Servers::start();
         let request = || {
             let request = locks.lock("a").wait(SECOND * 60);
@@ -204,10 +212,11 @@ async fn releases_beside_a_renewal_that_hangs() {
         servers.trouble.send_replace(Trouble::Hangs);
         assert_eq!(servers.requests_in(3).await, [1]);
 
+        let trouble = servers.trouble.clone();
+        tokio::spawn(sleep(delay).map(move |()| trouble.send_replace(Trouble::None)));
         guard.release().await.unwrap();
-        servers.trouble.send_replace(Trouble::None);
         let next = next.await.unwrap().unwrap();
-        assert_eq!(began.elapsed().as_secs(), u64::from(min_hold.max(4)));
+        assert_eq!(began.elapsed().as_secs(), next_at, "{min_hold} {is_hot} {delay:?}");
         next.run(sleep(SECOND * 60)).await.unwrap();
     }
 }

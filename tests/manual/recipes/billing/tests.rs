@@ -24,7 +24,7 @@ fn all_but(customer: u64) -> impl Iterator<Item = u64> {
     CUSTOMERS.filter(move |other| *other != customer)
 }
 
-/// The lock of the interrupted invoice is younger than that of the job, so the repeated run finds it busy.
+/// The lock of the job ends before that of the interrupted invoice, so the repeated run finds the invoice busy.
 #[tokio::test(start_paused = true)]
 async fn bills_all_after_a_crash() {
     let (store, shop, due) = (TestStore::new(), Shop::slow(), soon());
@@ -34,6 +34,8 @@ async fn bills_all_after_a_crash() {
 
     store.disconnect();
     first.abort();
+    store.take_away("billing");
+    store.take_away(format!("billing:{}", due.duration_since(UNIX_EPOCH).unwrap().as_secs()));
     sleep(SECOND * 300).await;
 
     assert_eq!(shop.seen().begun[14..], [15, 16, 15]);
