@@ -41,12 +41,6 @@ const MEMBERS: &str = "SELECT count(*) FROM lock_runtime.member";
 const RECORDS: &str = "SELECT count(*) FROM lock_runtime.done";
 const WAITERS: &str = "SELECT count(*) FROM lock_runtime.waiter";
 
-/// Returns the script of version 4, which existed between two releases. That of version 5 only appended a step to it.
-fn version_4() -> String {
-    let (released, _) = VERSION_5.split_once("IF installed < 5").unwrap();
-    format!("{released} END $migrations$")
-}
-
 /// Takes a lock with `once`, and records a success.
 async fn run_once(locks: &LockManager, key: impl Into<Key>) -> Result<(), LockError> {
     let guard = locks.lock(key).once(LONG_TTL * 5).await?;

@@ -46,14 +46,11 @@ async fn sweeps_only_expired_records() {
 }
 
 #[tokio::test]
-async fn refuses_replay_until_the_upgrade_and_shows_no_reader_a_value() {
+async fn keeps_a_record_of_version_5_and_shows_no_reader_a_value() {
     let reader = "CREATE ROLE reader LOGIN IN ROLE pg_read_all_data";
-    let (server, owner) = prepare(&[VERSION_5, APP, reader]).await;
+    let old = "INSERT INTO lock_runtime.done VALUES ('old', now() + '1h')";
+    let (server, owner) = prepare(&[VERSION_5, APP, reader, old, postgres::SCHEMA]).await;
     let locks = connect(url_as(&server, "app")).await;
-    run_once(&locks, "old").await.unwrap();
-    assert_fails(replay(&locks, "new").wait_forever().await, "`replay` needs version 6");
-
-    owner.batch_execute(postgres::SCHEMA).await.unwrap();
     finish(&locks, "new").await;
     assert_eq!(replay(&locks, "new").await.unwrap_err().replayed(), Some(7));
     assert!(replay(&locks, "old").await.unwrap_err().is_done());

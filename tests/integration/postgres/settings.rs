@@ -87,7 +87,7 @@ async fn compiles_no_statement_when_nested_loops_are_off() {
         guard.release().await.unwrap();
     }
     run_once(&locks, "k").await.unwrap();
-    owner.batch_execute("SELECT lock_runtime.renew('{k}', '{a}', '{1}')").await.unwrap();
+    owner.batch_execute("SELECT lock_runtime.renew_all('{k}', '{a}', '{1}', false)").await.unwrap();
     let compiled = "SELECT string_agg(query, '; ') FROM pg_stat_statements WHERE jit_functions > 0";
     assert_eq!(owner.query_one(compiled, &[]).await.unwrap().get::<_, Option<&str>>(0), None);
 }

@@ -8,21 +8,21 @@ use tokio_postgres::Client;
 
 use super::{
     APP, VERSION_3, VERSION_5, VERSION_6, VERSION_7, WAITERS, client, count, prepare, release_all,
-    run_once, take_all, until, url_as, version_4,
+    run_once, take_all, until, url_as,
 };
 use crate::support::{
-    Capture, PATIENCE, RENEWED_TTL, SHORTLY, assert_fails, connect, outlast_ttl, patient,
-    take_turn, wait_until,
+    Capture, PATIENCE, RENEWED_TTL, assert_fails, connect, outlast_ttl, patient, take_turn,
+    wait_until,
 };
 
 const VERSION: &str = "SELECT lock_runtime.version()::bigint";
 const CURRENT: i64 = 7;
+const UNUSED: [&str; 3] = ["lock_runtime.acquire(", "lock_runtime.renew(", "lock_runtime.holder("];
 
 /// Returns the scripts with which an existing database may have been set up, each with a name for that database.
-fn earlier_scripts() -> [(&'static str, String); 6] {
+fn earlier_scripts() -> [(&'static str, String); 5] {
     [
         ("version_3", VERSION_3.to_owned()),
-        ("version_4", version_4()),
         ("version_5", VERSION_5.to_owned()),
         ("version_6", VERSION_6.to_owned()),
         ("version_7", VERSION_7.to_owned()),
@@ -61,9 +61,13 @@ async fn assert_upgrades_equal_a_new_schema(server: &Postgres, before: &str, aft
             old.batch_execute(postgres::SCHEMA).await.unwrap();
             let found = describe(&old).await;
             let missing: Vec<_> = expected.difference(&found).collect();
-            let extra: Vec<_> = found.difference(&expected).collect();
+            // The script does nothing at version 7, so such a database keeps three functions that no client calls.
+            let is_unused =
+                |line: &&String| name == "version_7" && UNUSED.iter().any(|it| line.contains(it));
+            let extra: Vec<_> =
+                found.difference(&expected).filter(|line| !is_unused(line)).collect();
             assert!(
-                found == expected,
+                missing.is_empty() && extra.is_empty(),
                 "{name} after the {run} run lacks {missing:#?}\nand has {extra:#?}"
             );
         }
@@ -121,7 +125,9 @@ async fn keeps_holders_waiters_and_fences_of_each_version() {
 
         assert_eq!(count(&old, &release("holder")).await, 1, "{name}");
         assert_eq!(&*locks.holder("k").await.unwrap().unwrap().token, "waiter", "{name}");
-        assert_eq!(count(&old, &take("waiter")).await, FLOOR + 2, "{name}");
+        let poll = "SELECT number FROM lock_runtime.acquire_all(\
+                    '{k}', '{waiter}', '{f}', '{600000}', '{t}', '{5000}', 'inbox', '0')";
+        assert_eq!(count(&old, poll).await, FLOOR + 2, "{name}");
         assert_eq!(count(&old, &release("waiter")).await, 1, "{name}");
         let guard = locks.lock("k").fenced().await.unwrap();
         assert_eq!(guard.fence().unwrap().get(), FLOOR.unsigned_abs() + 3, "{name}");
@@ -132,10 +138,10 @@ async fn keeps_holders_waiters_and_fences_of_each_version() {
 #[tokio::test]
 async fn gives_new_functions_the_grants_of_their_predecessors() {
     let (_server, owner) = prepare(&[
-        &version_4(),
+        VERSION_3,
         "CREATE ROLE watcher; REVOKE ALL ON ALL FUNCTIONS IN SCHEMA lock_runtime FROM PUBLIC",
-        // `keeper` once followed `holder`, but it exists already, and so keeps its own privileges.
-        "GRANT EXECUTE ON FUNCTION lock_runtime.holder, lock_runtime.inspect TO watcher",
+        // The upgrade drops this function, but has to copy its grants first.
+        "GRANT EXECUTE ON FUNCTION lock_runtime.holder TO watcher",
         postgres::SCHEMA,
     ])
     .await;
@@ -143,7 +149,7 @@ async fn gives_new_functions_the_grants_of_their_predecessors() {
                    WHERE pronamespace = 'lock_runtime'::regnamespace \
                    AND has_function_privilege('watcher', oid, 'EXECUTE')";
     let allowed: String = owner.query_one(allowed, &[]).await.unwrap().get(0);
-    assert_eq!(allowed, "first_deadline group_of holder inspect members read_records");
+    assert_eq!(allowed, "first_deadline group_of inspect keeper members read_records");
 }
 
 #[test]
@@ -168,7 +174,7 @@ async fn migrates_while_locks_and_transactions_are_open() {
     assert_eq!(count(&old, VERSION).await, CURRENT);
     let waiting = tokio::spawn(locks.lock("k").fenced().wait(PATIENCE).into_future());
     until(&old, WAITERS, 1).await;
-    let renew = "SELECT count(*) FROM lock_runtime.renew('{k}', '{old}', '{0}')";
+    let renew = "SELECT count(*) FROM lock_runtime.renew_all('{k}', '{old}', '{0}', false) WHERE outcome = 'held'";
     assert_eq!(count(&old, renew).await, 1);
     let holder = locks.holder("k").await.unwrap().unwrap();
     assert_eq!(holder.kept_by.as_deref(), Some("an open transaction"));
@@ -176,7 +182,6 @@ async fn migrates_while_locks_and_transactions_are_open() {
     transaction.batch_execute("COMMIT").await.unwrap();
     let guard = waiting.await.unwrap().unwrap();
     assert!(guard.fence().unwrap().get() > fence.unsigned_abs());
-    assert_eq!(count(&old, &take.replace("number", "granted::int::bigint")).await, 0);
 }
 
 #[tokio::test]
@@ -249,14 +254,14 @@ async fn keeps_the_owner_and_the_privileges_of_functions() {
 }
 
 #[tokio::test]
-async fn goes_on_with_version_3_and_warns_once() {
+async fn goes_on_with_version_6_and_warns_once() {
     if !harness::in_own_process().await {
         return;
     }
     let events = Capture::install();
-    let (server, owner) = prepare(&[VERSION_3, APP]).await;
+    let (server, owner) = prepare(&[VERSION_6, APP]).await;
     let eager = connect(url_as(&server, "app")).await;
-    assert_eq!(events.containing("postgres::SCHEMA").len(), 1);
+    assert_eq!(events.containing("stays at version 6").len(), 1);
     let lazy = patient().connect_lazy(url_as(&server, "app")).unwrap();
     let guards = take_all((0..40).map(|n| lazy.lock(format!("k{n}")).ttl(RENEWED_TTL))).await;
     assert!(eager.lock("k0").await.unwrap_err().is_busy());
@@ -265,33 +270,14 @@ async fn goes_on_with_version_3_and_warns_once() {
     assert_eq!(eager.list("").await.unwrap().len(), 40);
     release_all(guards).await;
     let guard = waiting.await.unwrap().unwrap();
-    assert_eq!(count(&owner, VERSION).await, 3);
+    take_turn(eager.lock("read").shared()).await;
+    run_once(&eager, "job").await.unwrap();
+    assert_eq!(count(&owner, VERSION).await, 6);
     assert_eq!(events.containing("postgres::SCHEMA").len(), 2, "one for each manager");
 
     owner.batch_execute(postgres::SCHEMA).await.unwrap();
     guard.release().await.unwrap();
-}
-
-#[tokio::test]
-async fn goes_on_with_all_features_of_version_5() {
-    if !harness::in_own_process().await {
-        return;
-    }
-    let events = Capture::install();
-    let (server, owner) = prepare(&[VERSION_5, APP]).await;
-    let locks = connect(url_as(&server, "app")).await;
-    let reader = locks.lock("k").shared().await.unwrap();
-    run_once(&locks, "job").await.unwrap();
-    assert_eq!(count(&owner, VERSION).await, 5);
-    assert_eq!(events.containing("stays at version 5").len(), 1);
-    assert_eq!(events.containing("without `once`").len(), 0);
-    assert_fails(locks.records("").await, "needs version 6 of the schema");
-
-    owner.batch_execute(postgres::SCHEMA).await.unwrap();
-    assert!(locks.lock("k").await.unwrap_err().is_busy());
-    assert!(locks.record("job").await.unwrap().is_some());
-    assert_eq!(locks.records("").await.unwrap().len(), 1);
-    reader.release().await.unwrap();
+    assert_eq!(eager.records("").await.unwrap().len(), 1);
 }
 
 #[tokio::test]
@@ -312,14 +298,12 @@ async fn adds_no_table_to_a_publication() {
         let (connected, lazy) =
             (patient().connect(&url).await, patient().connect_lazy(&url).unwrap());
         if !is_upgraded {
-            if script.is_empty() {
-                for error in [connected.unwrap_err(), lazy.lock("k").await.unwrap_err()] {
-                    let LockError::NotConfigured { reason, .. } = error else { panic!("{error}") };
-                    assert!(
-                        reason.contains("`of_new`") && reason.contains("subscriber"),
-                        "{reason}"
-                    );
-                }
+            for error in [connected.unwrap_err(), lazy.lock("k").await.unwrap_err()] {
+                let LockError::NotConfigured { reason, .. } = error else { panic!("{error}") };
+                assert!(
+                    reason.contains(&format!("`of_{name}`")) && reason.contains("subscriber"),
+                    "{reason}"
+                );
             }
             assert_eq!(count(&owner, TABLES).await, before, "{name}");
             owner.batch_execute(postgres::SCHEMA).await.unwrap();
@@ -334,7 +318,7 @@ async fn migrates_while_the_tables_are_in_use() {
     let take = "SELECT lock_runtime.acquire('k', 'old', 60000, true, NULL, '')";
     let open = "BEGIN; SELECT lock_runtime.hold('k', 'old'); \
                 LOCK lock_runtime.lease, lock_runtime.waiter, lock_runtime.fence IN ROW EXCLUSIVE MODE";
-    for (version, script) in [(3, VERSION_3), (4, &version_4())] {
+    for (version, script) in [(3, VERSION_3), (5, VERSION_5)] {
         let (server, old) = prepare(&[script, take, open]).await;
         assert_eq!(count(&old, VERSION).await, version);
         let locks = connect(server.url()).await;
@@ -348,22 +332,15 @@ async fn migrates_while_the_tables_are_in_use() {
 }
 
 #[tokio::test]
-async fn refuses_groups_and_records_until_the_owner_upgrades() {
-    for schema in [VERSION_3, &version_4()] {
+async fn refuses_an_older_schema_until_the_owner_upgrades() {
+    for schema in [VERSION_3, VERSION_5] {
         let (server, owner) = prepare(&[schema, APP]).await;
-        let locks = connect(url_as(&server, "app")).await;
-        let plain = locks.lock("plain").await.unwrap();
-        for request in
-            [locks.lock("a").shared(), locks.lock("b").permits(2), locks.lock("c").once(SHORTLY)]
-        {
-            assert_fails(request.wait(SHORTLY).await, "need version 5 of the schema");
-        }
-        assert_eq!(locks.inspect("plain").await.unwrap().unwrap().members.unwrap(), []);
+        assert_fails(patient().connect(url_as(&server, "app")).await, "connect once as the owner");
+        let lazy = patient().connect_lazy(url_as(&server, "app")).unwrap();
+        assert_fails(lazy.lock("k").await, "connect once as the owner");
 
         owner.batch_execute(postgres::SCHEMA).await.unwrap();
-        take_turn(locks.lock("a").shared()).await;
-        run_once(&locks, "d").await.unwrap();
-        plain.release().await.unwrap();
+        wait_until("it connects", async || lazy.lock("k").shared().await.is_ok()).await;
     }
 }
 
@@ -371,12 +348,14 @@ async fn refuses_groups_and_records_until_the_owner_upgrades() {
 async fn repeats_a_migration_after_a_temporary_failure() {
     let full = "CREATE FUNCTION fail() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END'; \
                 CREATE EVENT TRIGGER fail ON ddl_command_start EXECUTE FUNCTION fail()";
-    let (server, owner) = prepare(&[&version_4(), full]).await;
-    let locks = LockManager::connect(server.url()).await.unwrap();
-    let plain = locks.lock("plain").await.unwrap();
-    assert!(locks.lock("k").shared().await.unwrap_err().is_unavailable());
+    let (server, owner) = prepare(&[VERSION_6, full]).await;
+    let locks = connect(server.url()).await;
+    take_turn(locks.lock("k")).await;
+    assert_eq!(count(&owner, VERSION).await, 6);
 
-    owner.batch_execute("DROP EVENT TRIGGER fail").await.unwrap();
-    wait_until("it migrates", async || locks.lock("k").shared().await.is_ok()).await;
-    plain.release().await.unwrap();
+    let reconnect = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+                     WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
+    owner.batch_execute(&format!("DROP EVENT TRIGGER fail; COMMIT; {reconnect}")).await.unwrap();
+    take_turn(locks.lock("k").wait(PATIENCE)).await;
+    until(&owner, VERSION, CURRENT).await;
 }

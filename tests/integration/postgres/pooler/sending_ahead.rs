@@ -12,7 +12,7 @@ use tokio::join;
 use tokio::time::timeout;
 
 use super::relay::Relay;
-use crate::postgres::{APP, VERSION_3, prepare, release_all, take_all};
+use crate::postgres::{APP, VERSION_6, prepare, release_all, take_all};
 use crate::support::{
     LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, ms, poll_once, take_turn,
 };
@@ -110,8 +110,8 @@ async fn sends_nothing_ahead_for_callers_that_give_up() {
 }
 
 #[tokio::test]
-async fn sends_nothing_ahead_with_the_oldest_schema() {
-    let (server, _) = prepare(&[VERSION_3, APP]).await;
+async fn sends_nothing_ahead_after_a_refused_upgrade() {
+    let (server, _) = prepare(&[VERSION_6, APP]).await;
     let (_pooler, relay) = pooler_with_relay(&server).await;
     burst(&connect(relay.url_as("app:pw")).await).await;
     assert!(relay.count("CREATE SCHEMA") > 0, "the upgrade was not tried");

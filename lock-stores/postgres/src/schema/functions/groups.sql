@@ -2,7 +2,7 @@
 -- clients, which use these helpers, follow in the next part.
 --
 -- A group holds the lock as one row of `lease`, under a token of its own, until the last deadline of a member. So plain
--- requests, also those of older processes, see an ordinary holder and wait for it. The members are the rows of `member`
+-- requests see an ordinary holder and wait for it. The members are the rows of `member`
 -- with that token as their `group_token`. They count only while the lease lasts, so releasing the lease revokes all of
 -- them.
 --

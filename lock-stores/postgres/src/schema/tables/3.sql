@@ -1,4 +1,4 @@
--- The tables of version 3, the first that was released: leases, their queues, and fences.
+-- The tables of version 3: leases, their queues, and fences.
 --
 -- An upgrade from version 3 or later skips this step, because the tables exist. The condition is no safeguard: with
 -- `IF NOT EXISTS`, running the step again would change nothing.

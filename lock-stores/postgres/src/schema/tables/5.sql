@@ -1,4 +1,4 @@
--- The tables of version 5: groups of holders, and the records of `once`. Version 4 changed functions only.
+-- The tables of version 5: groups of holders, and the records of `once`.
 --
 -- The step looks for its table, and not at `installed`. An operator who runs the script of version 3 again sets the
 -- version back to 3, while these tables exist and are in use.
