@@ -11,7 +11,7 @@
 //! | [`installed`] | `install`, `scope` and `current`: how a locked function finds its manager |
 //! | [`inspect`] | lookups and `force_release`, for operators |
 //! | [`check`] | `check`, for a readiness probe |
-//! | [`shutdown`] | `shutdown_within`, `shutdown` and `stopping`, and the counts of what a shutdown waits for |
+//! | [`shutdown`] | `shutdown_within` and `stopping`, and the counts of what a shutdown waits for |
 //!
 //! [`turns`] is the queue inside the process, and [`duplicates`] lets the calls with `once` share a record.
 //! [`try_budget`] decides whether a call with several keys tries them together, and [`hot`] lines up the calls

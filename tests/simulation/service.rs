@@ -33,8 +33,6 @@ pub(crate) async fn main(instance: Instance, terminated: oneshot::Receiver<()>) 
     let _ = terminated.await;
     match instance.options.exit {
         Exit::ShutdownWithin(limit) => locks.shutdown_within(limit).await,
-        #[expect(deprecated, reason = "programs still call it")]
-        Exit::DeprecatedShutdown => locks.shutdown().await,
         Exit::DropJob(delay) => {
             job.abort();
             sleep(delay).await;

@@ -99,7 +99,6 @@ pub(crate) enum Step {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Exit {
     ShutdownWithin(Duration),
-    DeprecatedShutdown,
     /// It drops the job's future, as `abort`, `select!` and `timeout` do, and shuts down after this time.
     DropJob(Duration),
 }
@@ -281,7 +280,7 @@ impl Author {
         let exits = [
             Exit::ShutdownWithin(SECOND * 9),
             Exit::ShutdownWithin(SECOND),
-            Exit::DeprecatedShutdown,
+            Exit::ShutdownWithin(SECOND * 25),
             Exit::DropJob(Duration::ZERO),
             Exit::DropJob(SECOND),
         ];

@@ -155,7 +155,7 @@ impl Watchdog {
     }
 
     /// Returns the leases whose guards have not released them yet, including those that are lost.
-    pub(crate) fn leases(&self) -> Vec<Arc<GrantedLease>> {
+    fn leases(&self) -> Vec<Arc<GrantedLease>> {
         self.0.agenda().schedule.leases()
     }
 

@@ -203,19 +203,6 @@ async fn keeps_several_keys_of_a_body_that_is_not_polled() {
 }
 
 #[tokio::test(start_paused = true)]
-#[expect(deprecated, reason = "this tests `shutdown` itself")]
-async fn releases_a_lock_beyond_max_hold_at_shutdown() {
-    let store = TestStore::new();
-    let locks = store.manager();
-    let guard = locks.lock("a").ttl(SECOND * 300).max_hold(SECOND).await.unwrap();
-    let _unread = guard.stream(stream::pending::<Result<(), LockError>>());
-    sleep(SECOND * 2).await;
-    store.assert_locked("a");
-    locks.shutdown().await;
-    store.assert_free("a");
-}
-
-#[tokio::test(start_paused = true)]
 async fn records_a_stream_whose_end_is_never_read() {
     for taken in [1, 2] {
         let store = TestStore::new();

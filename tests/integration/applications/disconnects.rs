@@ -202,14 +202,13 @@ async fn shutdown_sends_its_503_through_outer_layers_in_axum() {
 }
 
 #[tokio::test(start_paused = true)]
-#[expect(deprecated, reason = "this tests `shutdown` itself")]
 async fn shutdown_gives_up_on_a_handler_that_hangs() {
     let locks = LockManager::in_memory();
     let hang = service_fn(|()| pending::<Result<(), Infallible>>());
     assert!(RunToEnd::new(&locks).layer(hang).oneshot(()).now_or_never().is_none());
     let started = Instant::now();
-    locks.shutdown().await;
-    assert!(started.elapsed() >= Duration::from_secs(10));
+    locks.shutdown_within(Duration::from_secs(10)).await;
+    assert!((9..=10).contains(&started.elapsed().as_secs()));
     assert!(matches!(locks.lock("late").await, Err(LockError::NotConfigured { .. })));
 }
 

@@ -102,25 +102,23 @@ async fn signals_stopping_while_handlers_still_run() {
 }
 
 #[tokio::test(start_paused = true)]
-#[expect(deprecated, reason = "this tests `shutdown` itself")]
-async fn signals_stopping_at_a_plain_shutdown_of_an_idle_manager() {
+async fn signals_stopping_at_the_shutdown_of_an_idle_manager() {
     let locks = LockManager::in_memory();
     let stopping = locks.stopping();
-    assert_takes(Duration::ZERO, locks.shutdown()).await;
+    assert_takes(Duration::ZERO, locks.shutdown_within(SECOND)).await;
     assert!(stopping.now_or_never().is_some());
 }
 
 #[tokio::test(start_paused = true)]
-#[expect(deprecated, reason = "this tests `shutdown` itself")]
 async fn obeys_the_earliest_of_several_shutdowns() {
-    for (limit, stopped) in [(SECOND * 5, MS * 4_500), (SECOND * 60, FOR_HOLDERS)] {
+    for (limit, stopped) in [(SECOND * 5, MS * 4_500), (SECOND * 60, SECOND * 9)] {
         let store = TestStore::new();
         let locks = store.manager();
         let body = hold(&locks, pending()).await;
         tokio::join!(
             assert_takes(stopped, locks.shutdown_within(Duration::MAX)),
             assert_takes(stopped, locks.shutdown_within(limit)),
-            assert_takes(stopped, locks.shutdown()),
+            assert_takes(stopped, locks.shutdown_within(SECOND * 10)),
         );
         store.assert_free("k");
         assert_stopped(body).await;

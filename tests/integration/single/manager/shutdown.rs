@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use harness::Mode;
@@ -24,6 +24,9 @@ use crate::support::{
     AT_ONCE, LONG, RENEWED_TTL, SHORTLY, drop_at, ms, next_renewal, setup, setup_with_proxy,
     unprefixed, wait_for_waiters, wait_until_absent,
 };
+
+/// The limit of a shutdown that has to stop holders. Its last tenth has to be enough for that on a busy machine.
+const TO_STOP: Duration = Duration::from_secs(15);
 
 #[tokio::test]
 async fn waits_for_holders() {
@@ -42,12 +45,11 @@ async fn waits_for_holders() {
 }
 
 #[tokio::test]
-#[expect(deprecated, reason = "this tests `shutdown` itself")]
 async fn stops_holders_that_do_not_finish() {
     let (_server, locks, mut redis) = setup().await;
     let guard = locks.lock("k").await.unwrap();
     let body = tokio::spawn(async move { guard.run(pending::<()>()).await });
-    locks.shutdown().await; // after the ten seconds that holders have
+    locks.shutdown_within(TO_STOP).await;
     assert!(!redis.exists("k").await.unwrap());
     let error = body.await.unwrap().unwrap_err();
     assert!(matches!(error, LockError::Lost { cause: LossCause::ShutDown, .. }), "{error}");
@@ -55,7 +57,6 @@ async fn stops_holders_that_do_not_finish() {
 
 /// The body blocks its thread, so it notices late that it has to stop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[expect(deprecated, reason = "this tests `shutdown` itself")]
 async fn starts_no_other_holder_before_one_has_stopped() {
     let (server, locks, _) = setup().await;
     let others = unprefixed().connect(server.url()).await.unwrap();
@@ -74,7 +75,7 @@ async fn starts_no_other_holder_before_one_has_stopped() {
         guard.run(work).await
     });
     let next = tokio::spawn(others.lock("k").wait(LONG).into_future());
-    locks.shutdown().await;
+    locks.shutdown_within(TO_STOP).await;
     let next = next.await.unwrap().unwrap();
     assert!(!is_working.load(Ordering::SeqCst), "two hold the lock");
     next.release().await.unwrap();
@@ -179,13 +180,13 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 #[test]
-#[expect(deprecated, reason = "this tests `shutdown` itself")]
 fn works_outside_a_runtime() {
     let runtime = Runtime::new().unwrap();
     let (_server, locks, mut redis) = runtime.block_on(setup());
     let guard = runtime.block_on(locks.lock("k").into_future()).unwrap();
-    block_on(locks.shutdown()); // after the ten seconds that holders have
-    assert!(guard.is_lost());
+    let body = runtime.spawn(async move { guard.run(pending::<()>()).await });
+    block_on(locks.shutdown_within(TO_STOP));
+    assert!(runtime.block_on(body).unwrap().unwrap_err().is_lost());
     assert!(!runtime.block_on(redis.exists("k")).unwrap());
 }
 
@@ -227,7 +228,6 @@ async fn renews_every_lock_although_a_subscriber_panics() {
 }
 
 #[tokio::test]
-#[expect(deprecated, reason = "this tests `shutdown` itself")]
 async fn stops_every_holder_although_a_subscriber_panics() {
     if !harness::in_own_process().await {
         return;
@@ -239,7 +239,7 @@ async fn stops_every_holder_although_a_subscriber_panics() {
         let guard = locks.lock(key).await.unwrap();
         bodies.push(async move { guard.run(pending::<()>()).await });
     }
-    let (results, ()) = tokio::join!(join_all(bodies), locks.shutdown()); // after the ten seconds that holders have
+    let (results, ()) = tokio::join!(join_all(bodies), locks.shutdown_within(TO_STOP));
     assert!(results.iter().all(Result::is_err));
     assert!(!redis.exists(&["a", "b", "c"]).await.unwrap());
 }
