@@ -26,8 +26,6 @@ pub(crate) struct Spec {
     pub(crate) replays: bool,
     /// Whether the lock is passed on to other calls of the manager; see `manager/hot.rs`.
     pub(crate) is_hot: bool,
-    /// See [`ClaimInternals::checks_record`](contract::internal::ClaimInternals::checks_record).
-    pub(crate) checks_record: bool,
     pub(crate) on_loss: OnLoss,
     /// Whether the hold has the span `lock.hold`.
     pub(crate) has_span: bool,
@@ -58,7 +56,6 @@ impl Default for Spec {
             once: None,
             replays: false,
             is_hot: false,
-            checks_record: false,
             on_loss: OnLoss::Stop,
             has_span: true,
         }

@@ -56,8 +56,6 @@ pub(super) struct Attempts<'a> {
 /// A lock that the store has granted.
 pub(super) struct Granted {
     pub(super) guard: LockGuard,
-    /// With `once`: whether the store has confirmed with the grant that the key has no record.
-    pub(super) is_unrecorded: bool,
     /// With `once`: shows whether the connection of the grant keeps up with writing records.
     pub(super) backpressure: Option<Backpressure>,
 }
@@ -163,7 +161,6 @@ impl Attempts<'_> {
         claim.attempt = earlier_attempts;
         claim.fenced = spec.fenced;
         claim.limit = spec.limit;
-        claim.internals_mut().checks_record = spec.checks_record;
         Ok(claim)
     }
 
@@ -193,11 +190,7 @@ impl Attempts<'_> {
             tracing::debug!(key = %key.logged(), template = spec.template, ?waited, "handed over");
         }
         let backpressure = spec.once.and(claim.internals().send_report.backpressure()).cloned();
-        Ok(Granted {
-            guard,
-            is_unrecorded: claim.internals().unrecorded.get().is_some(),
-            backpressure,
-        })
+        Ok(Granted { guard, backpressure })
     }
 
     fn busy(

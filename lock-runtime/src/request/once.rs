@@ -4,8 +4,7 @@
 //!
 //! 1. **Before it asks for the lock.** Most duplicates end here, after one request and without the lock.
 //! 2. **After the grant.** The first read may have missed a holder that finished just afterwards, and the work would
-//!    run twice. That holder wrote the record before its release, so the record is certain to be visible now. Redis and
-//!    PostgreSQL can look for it in the request that grants the lock, which saves this round trip.
+//!    run twice. That holder wrote the record before its release, so the record is certain to be visible now.
 //!
 //! The second read is also made when the lock is busy. The holder may have finished meanwhile, or be just another
 //! duplicate that is reading the record, and the caller should then get `Done`, not `Busy`.
@@ -27,7 +26,6 @@ use super::before_work;
 use crate::error::{LockError, Step};
 use crate::guard::LockGuard;
 use crate::guard::held::HeldKeys;
-use crate::lease::spec::Spec;
 use crate::manager::duplicates::Duplicate;
 use crate::store::reconnect::read_record;
 
@@ -50,39 +48,29 @@ async fn read_and_acquire(
     attempts: &Attempts<'_>,
     call: &Duplicate<'_>,
 ) -> Result<LockGuard, LockError> {
-    let has_read = match check_not_done(attempts, call).await {
-        Ok(()) => true,
+    match check_not_done(attempts, call).await {
+        Ok(()) => {}
         // A call with a wait has to outlast a short outage, so it goes on without this read. The attempts to take the
         // lock retry during the outage, and the read after the grant then shows whether the work is done.
         Err(LockError::Unavailable { source, .. })
             if !source.is_refused()
                 && attempts.can_wait()
-                && !attempts.patience().has_waited_out(&source, now()) =>
-        {
-            false
-        }
+                && !attempts.patience().has_waited_out(&source, now()) => {}
         Err(error) => return Err(error),
-    };
-    // The grant may replace the second read only if the first one has succeeded. One separate read has to succeed
-    // before the body runs, because it shows that the store's user and schema allow records and values. Otherwise, the
-    // call would find that out only after the work, when it fails to write the record.
-    let spec = &Spec { checks_record: has_read, ..before_work::spec(attempts.spec) };
+    }
+    let spec = &before_work::spec(attempts.spec);
     let mut first_failed_read = None;
     loop {
         let granted = (Attempts { spec, ..*attempts }).run().await;
         if granted.as_ref().is_err_and(LockError::is_busy) {
             check_not_done(attempts, call).await?;
         }
-        let Granted { guard, is_unrecorded, backpressure } = granted?;
+        let Granted { guard, backpressure } = granted?;
         let mut held = HeldKeys::new();
         held.push(guard);
         let read_at = now();
         let is_behind = || backpressure.as_ref().is_some_and(Backpressure::is_on);
-        let checked = if is_unrecorded && !is_behind() {
-            Ok(())
-        } else {
-            held.keep_during(check_before_work(attempts, call, is_behind)).await
-        };
+        let checked = held.keep_during(check_before_work(attempts, call, is_behind)).await;
         match before_work::finish(attempts, held, checked).await {
             Ok(Some(guard)) => return Ok(guard),
             Ok(None) => {}

@@ -17,7 +17,7 @@
 //!   `lua/acquire.lua` beside it. [`lua`] lists all scripts.
 //! - [`pending`] tracks the acquires in flight, and delivers push messages to them.
 //! - [`contention`] remembers for which locks the fast path is not worth trying.
-//! - [`group`] is for `permits` and `shared`, and [`record`] and [`shard_probe`] for `once`.
+//! - [`group`] is for `permits` and `shared`, and [`record`] for `once`.
 //!
 //! # Rules
 //!
@@ -37,7 +37,6 @@ mod pending;
 mod record;
 mod release;
 mod renew;
-mod shard_probe;
 mod value;
 
 use std::collections::HashSet;
@@ -56,7 +55,6 @@ use transport::Need;
 
 use self::contention::Contention;
 use self::pending::PendingAcquires;
-use self::shard_probe::ShardProbe;
 use self::value::LockValue;
 use super::client::config::{Config, PushHandler};
 use super::client::connection::{Connection, PerConnection};
@@ -82,7 +80,6 @@ pub(super) struct QueueStore {
     failed_probes: Throttle,
     pending: Arc<PendingAcquires>,
     contention: Contention,
-    shard_probe: ShardProbe,
     /// Whether a push message can prove a grant. Otherwise the waiter confirms it with a poll.
     trusts_messages: bool,
     /// In a cluster: the epoch that each node has last reported, for its fences.
@@ -114,7 +111,6 @@ impl QueueStore {
             failed_probes: Throttle::default(),
             pending,
             contention: Contention::new(),
-            shard_probe: ShardProbe::default(),
             trusts_messages,
             epochs: PerConnection::default(),
             floor: Floor::new(fence_floor),
@@ -239,28 +235,15 @@ impl Store for QueueStore {
     fn acquire<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, Result<Acquired, StoreError>> {
         Box::pin(async {
             let _unsent = self.pending.end_if_unsent(claim);
-            // `SET NX` can neither draw a fence nor join a group, nor look for a record.
+            // `SET NX` can neither draw a fence nor join a group.
             let is_plain = !claim.fenced && claim.limit == Limit::ONE;
             if is_plain
-                && !claim.internals().checks_record
                 && !self.contention.is_recent(claim.key.as_str())
                 && let Some(granted) = self.take_free(claim).await?
             {
                 return Ok(granted);
             }
-            match Box::pin(self.take_or_queue(claim)).await {
-                // `SET NX` works where the script does not: while a slot moves, and for a user who may not touch the
-                // keys of the queue.
-                Err(error)
-                    if is_plain
-                        && claim.internals().checks_record
-                        && !claim.has_waited()
-                        && (error.is_slot_moving() || error.is_refused()) =>
-                {
-                    Box::pin(self.take_free(claim)).await?.ok_or(error)
-                }
-                acquired => acquired,
-            }
+            Box::pin(self.take_or_queue(claim)).await
         })
     }
 

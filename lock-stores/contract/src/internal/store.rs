@@ -47,14 +47,10 @@ impl StoreInternals for () {}
 
 /// The private part of a [`Claim`](crate::Claim).
 ///
-/// Most fields are notes from the store to the manager. They are in the claim and not in the result of `acquire`,
+/// Its fields are notes from the store to the manager. They are in the claim and not in the result of `acquire`,
 /// because the manager needs them most when that has failed or was dropped.
 #[derive(Debug, Default)]
 pub struct ClaimInternals {
-    /// Whether the call has `once`, and the store may look for the record in the step that grants the lock.
-    pub checks_record: bool,
-    /// Set by a store that has looked, and found no record at or after the grant. Otherwise, the manager reads it.
-    pub unrecorded: OnceLock<()>,
     pub send_report: SendReport,
     /// What keeps a busy lock beyond its lease.
     pub keeper: OnceLock<Box<str>>,

@@ -124,7 +124,7 @@ impl QueueStore {
         let mut waiter = Waiter::new(terms, Instant::now(), Jitter::new(claim.token.seed()));
         // A claim that `SET NX` can serve gets here only if the lock is contended. The others have not tried yet, and
         // will probably find it free.
-        let mut expects_grant = fenced || !is_plain || claim.internals().checks_record;
+        let mut expects_grant = fenced || !is_plain;
         loop {
             let Polled { sent, reply, connection, has_inbox } =
                 self.poll(claim, &waiter, expects_grant).await?;
@@ -250,14 +250,8 @@ impl QueueStore {
         let ttl = millis(claim.ttl);
         let [epoch, floor] = self.fence_args(&connection);
         let value = LockValue::of(claim.token);
-        // In a cluster, the record is in the slot of its lock.
-        let checks_record = claim.internals().checks_record
-            && (self.router.is_cluster()
-                || self.shard_probe.proves_one_server(&connection, claim.token));
-        let record = checks_record.then(|| keys::record_key(&claim.key));
-        let plain_script = if record.is_some() { &record::ACQUIRE } else { &ACQUIRE };
         let (script, fenced_or_limit) = match claim.limit {
-            Limit::ONE => (plain_script, if claim.fenced { "1" } else { "0" }),
+            Limit::ONE => (&ACQUIRE, if claim.fenced { "1" } else { "0" }),
             limit => (&group::ACQUIRE, &*group::argument(limit)),
         };
         let [ttl, interval, inbox, fenced_or_limit, epoch, floor] =
@@ -267,21 +261,13 @@ impl QueueStore {
         let extra = allowance.as_deref().unwrap_or_default().as_bytes();
         let args = &[value.as_ref(), ttl, interval, inbox, fenced_or_limit, epoch, floor, extra];
         let args = &args[..args.len() - usize::from(allowance.is_none())];
-        let mut keys = keys.all();
-        keys.extend(record.as_deref());
-        let call = Call { keys: &keys, args };
+        let call = Call { keys: &keys.all(), args };
         // Register before sending, because the message about a hand-over can be delivered before this task sees the
         // reply.
         self.pending.sent(claim.token, &connection);
         let reply = call_acquire(&connection, claim, script, call, expects_grant).await;
-        let reply = reply.and_then(|Sent { at, mut reply }| {
-            let is_unrecorded = record::take_unrecorded(&mut reply);
-            let acquisition = connection.read(&reply, Acquisition::read)?;
-            if is_unrecorded {
-                let _ = claim.internals().unrecorded.set(());
-            }
-            Ok((at, acquisition))
-        });
+        let reply = reply
+            .and_then(|Sent { at, reply }| Ok((at, connection.read(&reply, Acquisition::read)?)));
         match &reply {
             Ok((_, Acquisition::Queued(_))) => self.pending.queued(claim.token),
             // The entry stays, so that the release can follow on the same connection.

@@ -45,13 +45,6 @@ macro_rules! script {
 
 /// Takes a lock, or joins its queue.
 pub const ACQUIRE: &str = script!(with queue: "join", "acquire");
-/// [`ACQUIRE`] for a call with `once`: after a grant, it also looks for the record.
-pub(super) const ACQUIRE_UNRECORDED: &str = concat!(
-    "local function acquire() ",
-    script!(with queue: "join", "acquire"),
-    "end\n",
-    include_str!("lua/check_record.lua")
-);
 /// Releases a lock that no client waits for.
 pub const UNLOCK: &str = include_str!("lua/unlock.lua");
 /// Releases a lock, or leaves its queue.

@@ -11,7 +11,6 @@ use contract::{Key, Record, RecordValue, StoreError};
 use redis::Value;
 use transport::{Lane, MAX_SMALL};
 
-use super::lua;
 use crate::client::connection::Connection;
 use crate::client::error::{Cause, ErrorReply as _, unexpected};
 use crate::client::replication::Written;
@@ -23,7 +22,6 @@ static READ: Script = Script::new(include_str!("lua/record.lua"));
 static WRITE: Script = Script::new(include_str!("lua/set_record.lua"));
 static READ_WITH_VALUE: Script = Script::new(include_str!("lua/record_with_value.lua"));
 static WRITE_WITH_VALUE: Script = Script::new(include_str!("lua/set_record_with_value.lua"));
-pub(super) static ACQUIRE: Script = Script::new(lua::ACQUIRE_UNRECORDED);
 
 /// What is reported for a record whose expiry was removed by hand: the longest time of `once`.
 const PERSISTED: Duration = Duration::from_secs(400 * 24 * 60 * 60);
@@ -83,14 +81,6 @@ fn time_left(reply: &Value) -> Result<Option<Duration>, StoreError> {
         Value::Int(left @ 0..) => Ok(Some(Duration::from_millis(left.unsigned_abs()))),
         other => Err(unexpected(other)),
     }
-}
-
-/// Removes what [`ACQUIRE`] appends to a grant, and returns whether it says that there is no record.
-pub(super) fn take_unrecorded(reply: &mut Value) -> bool {
-    let Value::Array(parts) = reply else { return false };
-    let is_mark =
-        |last: &mut Value| matches!(last, Value::BulkString(text) if text == b"unrecorded");
-    parts.first() == Some(&Value::Int(0)) && parts.pop_if(is_mark).is_some()
 }
 
 /// Writes the record, or deletes it if `keep` is zero. Like a grant, this counts only once the replicas have
