@@ -15,8 +15,8 @@ mod time;
 pub(crate) use calls::{assert_stopped_at_deadline, drop_at, fails_at_once, locked};
 pub(crate) use capture::{Capture, Event};
 pub(crate) use commands::{
-    grants_in_order, hold_times, is_acquire, is_grant, is_native_release, is_release, is_renewal,
-    is_script, requests, words,
+    grants_in_order, hold_times, is_acquire, is_grant, is_release, is_renewal, is_script, requests,
+    words,
 };
 pub(crate) use group::Group;
 pub(crate) use harness::PATIENCE;

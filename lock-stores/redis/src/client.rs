@@ -12,7 +12,7 @@
 //! | [`checks`] | find out whether a server can keep locks, before it grants one |
 //! | [`connection`], [`state`] | send requests, and track the health of a connection; **start here** |
 //! | [`wire`] | turns a batch of requests into one pipeline |
-//! | [`script`], [`eval`], [`compare_delete`] | run scripts, and delete a key if it holds a value |
+//! | [`script`], [`eval`] | run scripts, and delete a key if it holds a value |
 //! | [`mod@write`], [`replication`] | wait until replicas have a write |
 //! | [`pause`] | holds requests back during a planned failover |
 //! | [`pubsub`] | subscribes to push messages |
@@ -28,7 +28,6 @@
 
 pub(super) mod certificate_names;
 pub(super) mod checks;
-mod compare_delete;
 pub(super) mod config;
 pub(super) mod connection;
 pub(super) mod connector;

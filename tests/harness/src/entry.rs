@@ -28,11 +28,10 @@ impl Entry {
         self.name().eq_ignore_ascii_case(name)
     }
 
-    /// Returns whether this deletes a lock: `DEL` in a script, or the command by which some servers compare and
-    /// delete.
+    /// Returns whether this deletes a key.
     #[must_use]
     pub fn is_deletion(&self) -> bool {
-        ["DEL", "DELIFEQ", "DELEX"].iter().any(|name| self.is(name))
+        self.is("DEL")
     }
 
     /// Returns whether a script ran the command, not a client.

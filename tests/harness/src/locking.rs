@@ -69,10 +69,9 @@ async fn watched<T>(server: &Server, key: &str, call: impl Future<Output = T>) -
     // Only the first call on a connection has the script in full.
     let name = |command: &Entry| command.name().to_uppercase().replace("EVALSHA", "EVAL");
     let names = commands.iter().map(name).collect::<Vec<_>>().join(" ");
-    // A fence number costs a script, and some servers can compare and delete by themselves.
+    // A fence number costs a script.
     let released = names.strip_prefix("EVAL GET SET ").or_else(|| names.strip_prefix("SET "));
-    let is_released = matches!(released, Some("EVAL GET DEL" | "DELIFEQ" | "DELEX"));
-    assert!(is_released, "{key}: {names}: {:#?}", log.entries());
+    assert_eq!(released, Some("EVAL GET DEL"), "{key}: {names}: {:#?}", log.entries());
     assert!(commands.iter().any(|command| command.is("SET") && command.has("PX")));
     (value, watch.looks.load(Ordering::Relaxed))
 }

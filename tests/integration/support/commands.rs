@@ -40,21 +40,14 @@ pub(crate) fn is_acquire(entry: &Entry, key: &str) -> bool {
     queue_script(entry, key).is_some_and(|args| args.len() == 7)
 }
 
-/// Returns whether this is the command by which some servers compare and delete.
-pub(crate) fn is_native_release(entry: &Entry) -> bool {
-    entry.is("DELIFEQ") || entry.is("DELEX")
-}
-
 /// Returns whether a client releases `key`, or leaves its queue.
 pub(crate) fn is_release(entry: &Entry, key: &str) -> bool {
-    let is_native = is_native_release(entry) && entry.args[1] == key;
     let is_short = |(keys, args): (&[String], &[String])| {
         keys.iter().any(|other| other == key)
             && args.len() == keys.len()
             && args.iter().all(|word| word.starts_with("w1"))
     };
-    is_native
-        || script(entry).is_some_and(is_short)
+    script(entry).is_some_and(is_short)
         || queue_script(entry, key).is_some_and(|args| args.len() == 6)
 }
 

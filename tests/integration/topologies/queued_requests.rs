@@ -9,8 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::support::{
-    Group, LONG_TTL, PATIENCE, connect_with_timeout, is_native_release, is_script, ms, wait_until,
-    warm_up,
+    Group, LONG_TTL, PATIENCE, connect_with_timeout, is_script, ms, wait_until, warm_up,
 };
 
 const KEY: &str = "orphan";
@@ -118,8 +117,7 @@ async fn check_unsent_acquire(servers: usize, expected_releases: usize) {
     let _guards: Vec<_> = calls.join_all().await.into_iter().map(Result::unwrap).collect();
     log.settle().await;
     let ttl = LONG_TTL.as_millis().to_string(); // which only an acquire has
-    let may_release = |entry: &Entry| is_script(entry) || is_native_release(entry);
-    let releases = log.count(|entry| may_release(entry) && entry.has(KEY) && !entry.has(&ttl));
+    let releases = log.count(|entry| is_script(entry) && entry.has(KEY) && !entry.has(&ttl));
     assert_eq!(releases, expected_releases, "{:?}", log.commands_on(KEY));
 }
 

@@ -121,27 +121,15 @@ pub(super) fn refused_commands(reply: &Value) -> Vec<String> {
 }
 
 impl Connection {
-    /// Deletes `key` if it holds `value`; the reply is 1 if it did, else 0. `script` does the same where the server
-    /// has no command for this, or refuses it.
+    /// Deletes `key` if it holds `value`; the reply is 1 if it did, else 0. `script` does that for one key.
     pub(crate) async fn delete_if_equal(
         &self,
         key: &str,
         value: &[u8],
         script: &'static Script,
     ) -> Reply {
-        let known = &self.state().compare_delete;
-        if let Some(command) = known.command(key, value) {
-            match self.request(Lane::Release, command).await {
-                // A key of another type does not hold the value. The script gives the same answer.
-                Err(error) if error.is(&Cause::WrongType) => return Ok(Value::Int(0)),
-                Err(error) if error.is_rejection() => {
-                    known.record_refusal();
-                }
-                sent => return Ok(sent?.reply),
-            }
-        }
         // As a `Delete`, it can share one script with the other releases of its batch. But that request cannot carry
-        // `ASKING`, so a slot that is being moved takes the last way.
+        // `ASKING`, so a slot that is being moved gets a script of its own.
         if !self.is_asking() {
             match self
                 .submit(Lane::Release, Request::Delete(Deletion::new(key, value, script)))

@@ -10,7 +10,6 @@ use redis::{
 use transport::{Purpose, ReplyTimer, reply_timer};
 
 use super::checks;
-use super::compare_delete::CompareDelete;
 use super::error::{self, Cause, ErrorReply as _};
 use super::state::ConnectionState;
 
@@ -40,7 +39,6 @@ pub(super) async fn handshake(
     if state.is_resp3 {
         commands.cmd("HELLO").arg(3); // again, because the crate discards the first reply
     }
-    commands.add_command(CompareDelete::request());
     let before_trial = commands.len();
     if state.is_resp3 {
         commands.cmd("SUBSCRIBE").arg(&state.inbox);
@@ -61,7 +59,6 @@ pub(super) async fn handshake(
     }
     // Other refusals do not matter: names are for readers of `CLIENT LIST`, and the rest has a fallback.
     state.config.is_named.store(replies.next() == Some(Value::Okay), Ordering::Relaxed);
-    state.compare_delete.read_dialect(&replies.next_back().unwrap_or(Value::Nil));
     state.set_unsharded(replies.next_back().is_some_and(|hello| is_standalone(&hello)));
     timer.restart();
     if state.is_resp3 {

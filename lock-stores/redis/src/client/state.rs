@@ -16,7 +16,6 @@ use tokio::sync::Notify;
 use transport::socket::Sockets;
 
 use super::SingleFlight;
-use super::compare_delete::CompareDelete;
 use super::config::{Approval, Config, Epoch};
 use super::error::{self, Cause, after_sending};
 use super::replication::Unacknowledged;
@@ -44,7 +43,6 @@ pub(super) struct ConnectionState {
     pub(super) unacknowledged: Mutex<Unacknowledged>,
     /// The addresses of the scripts that were called on this connection; a list, because there are few.
     called: Mutex<Vec<usize>>,
-    pub(super) compare_delete: CompareDelete,
     unsharded: AtomicBool,
     /// The channel of this connection.
     pub(super) inbox: String,
@@ -99,7 +97,6 @@ impl ConnectionState {
             last_reply: Mutex::new(Instant::now()),
             unacknowledged: Mutex::new(Unacknowledged::default()),
             called: Mutex::new(Vec::new()),
-            compare_delete: CompareDelete::default(),
             unsharded: AtomicBool::new(false),
             push: if is_resp3 { OnceLock::new() } else { no_push() },
             subscribing: SingleFlight::default(),

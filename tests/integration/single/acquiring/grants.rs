@@ -10,8 +10,8 @@ use lock_runtime::LockError;
 use tokio::time::sleep;
 
 use crate::support::{
-    LONG, RENEWED_TTL, SHORTLY, is_grant, is_native_release, is_release, is_script, locked, ms,
-    next_renewal, pttl, setup, setup_with_proxy, spawn_holder, words,
+    LONG, RENEWED_TTL, SHORTLY, is_grant, is_release, is_script, locked, ms, next_renewal, pttl,
+    setup, setup_with_proxy, spawn_holder, words,
 };
 
 /// A gap between the key and its expiry would show in the log of every round. The kills look for it from outside.
@@ -68,7 +68,7 @@ async fn kill_holders(kills: u32) {
             [name, ..] if entry.from_script() || name == "PTTL" => {
                 assert!(harmless.contains(&&*name.to_lowercase()), "{entry:?}");
             }
-            _ => assert!(is_script(entry) || is_native_release(entry), "{entry:?}"),
+            _ => assert!(is_script(entry), "{entry:?}"),
         }
     }
     assert!(rounds >= 10 * kills, "{rounds} rounds");

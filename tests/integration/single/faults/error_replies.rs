@@ -479,22 +479,6 @@ async fn names_a_missing_permission_to_read_the_lock() {
     assert!(error.is_unavailable() && has_code(&error, "PERMISSIONS"), "{error}");
 }
 
-/// The native command that compares and deletes may be refused at any time. Servers without it pass.
-#[tokio::test]
-async fn releases_by_a_script_without_the_native_command() {
-    let (server, _, mut redis) = setup().await;
-    run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all").await;
-    let locks = unprefixed().connect(server.url_as("app", "pass")).await.unwrap();
-    for command in ["delifeq", "delex"] {
-        let guard = locks.lock("k").await.unwrap();
-        let mut refuse = redis::cmd("ACL");
-        let refused = refuse.arg("SETUSER").arg("app").arg(format!("-{command}"));
-        let _ = refused.exec_async(&mut redis).await; // an error: unknown command
-        guard.release().await.unwrap();
-        assert!(!redis.exists("k").await.unwrap());
-    }
-}
-
 /// Without the permission, the holder cannot know whether it still owns the lease.
 #[tokio::test]
 async fn holds_until_the_deadline_without_read_permission() {

@@ -9,8 +9,8 @@ use redis::{AsyncTypedCommands as _, Script};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    FENCES, LONG, RENEWED_TTL, SHORTLY, drop_at, is_native_release, is_renewal, is_script, locked,
-    ms, next_renewal, pttl, setup, words,
+    FENCES, LONG, RENEWED_TTL, SHORTLY, drop_at, is_renewal, is_script, locked, ms, next_renewal,
+    pttl, setup, words,
 };
 
 /// With SETNX and then EXPIRE, a holder that dies in between locks for ever.
@@ -27,7 +27,7 @@ async fn acquires_in_one_command() {
     assert_eq!(commands[0].args, ["SET", "k", word, "NX", "PX", "4000"]);
     for entry in &commands[1..] {
         let harmless = ["get", "pexpire", "del"].contains(&&*entry.name().to_lowercase());
-        let is_request = is_script(entry) || is_native_release(entry);
+        let is_request = is_script(entry);
         assert!(is_request || (harmless && entry.from_script()), "{entry:?}");
     }
 }
@@ -47,7 +47,7 @@ async fn compares_the_token_before_the_delete() {
     let commands = log.commands_on("k");
     let token = &words(&log, "k")[0];
     for entry in commands[1..].iter().filter(|entry| !entry.from_script()) {
-        assert!((is_script(entry) || is_native_release(entry)) && entry.has(token), "{entry:?}");
+        assert!(is_script(entry) && entry.has(token), "{entry:?}");
     }
     let last = commands.last().unwrap();
     assert!(last.is_deletion(), "{commands:#?}");

@@ -1,4 +1,4 @@
--- Releases a lock without waiters: `DELIFEQ`, for servers that lack this command.
+-- Releases a lock without waiters.
 --
 -- KEYS[1]  the lock
 -- ARGV[1]  the token
