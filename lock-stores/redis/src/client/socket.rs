@@ -91,11 +91,8 @@ impl Route<'_> {
             && let Some(tls) = &tls.connector(*insecure)?
         {
             let name = rustls::pki_types::ServerName::try_from(host.clone())?;
-            match tls.connect(name, self.connect(address).await?).await {
-                // The crate may know further authorities, from its feature `tls-rustls-webpki-roots`.
-                Err(error) if super::tls::has_unknown_issuer(&error) => {}
-                stream => return self.speak(Box::new(stream?), config).await,
-            }
+            let stream = tls.connect(name, self.connect(address).await?).await?;
+            return self.speak(Box::new(stream), config).await;
         }
         Ok((open_by_crate(self.info, self.address, config).await?, None))
     }

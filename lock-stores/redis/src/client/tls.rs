@@ -48,15 +48,6 @@ impl Tls {
     }
 }
 
-/// Whether a handshake has failed because we do not trust the authority of the server's certificate.
-pub(super) fn has_unknown_issuer(error: &std::io::Error) -> bool {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    matches!(
-        cause,
-        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer))
-    )
-}
-
 /// Adds certificates to the settings of a server, or explains why they cannot be used.
 pub(crate) fn apply(
     certificates: &Certificates,
