@@ -367,7 +367,12 @@ impl Builder {
     /// # Ok(manager)
     /// # }
     /// ```
-    #[cfg(any(feature = "tls", feature = "tls-no-provider"))]
+    #[cfg(any(
+        feature = "tls",
+        feature = "etcd-tls",
+        feature = "postgres-tls",
+        feature = "tls-no-provider"
+    ))]
     pub fn root_certificates(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.options.certificates.roots = Some(pem.into());
         self
@@ -389,7 +394,12 @@ impl Builder {
     /// # Ok(())
     /// # }
     /// ```
-    #[cfg(any(feature = "tls", feature = "tls-no-provider"))]
+    #[cfg(any(
+        feature = "tls",
+        feature = "etcd-tls",
+        feature = "postgres-tls",
+        feature = "tls-no-provider"
+    ))]
     pub fn client_certificate(mut self, pem: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> Self {
         self.options.certificates.client = Some((pem.into(), key.into()));
         self
