@@ -32,8 +32,7 @@ const TTL: Duration = Duration::from_secs(30);
 
 /// Returns a claim under a new token. Its wait is over already, so the store tries once.
 fn claim(key: &str) -> Claim {
-    let (wait_until, max_outage) = (Some(Instant::now()), Duration::from_secs(5));
-    Claim::new(key.into(), Token::random().unwrap(), TTL, wait_until, max_outage)
+    Claim::new(key.into(), Token::random().unwrap(), TTL, Some(Instant::now()))
 }
 
 #[tokio::test]

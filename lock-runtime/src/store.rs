@@ -44,8 +44,8 @@
 //! use lock_runtime::store::{Acquired, Claim, Owned, Release, Standing, Store, StoreError};
 //!
 //! async fn takes_and_releases(store: &dyn Store) -> Result<(), StoreError> {
-//!     let (ttl, max_outage) = (Duration::from_secs(30), Duration::from_secs(5));
-//!     let mut claim = Claim::new("order:7".into(), Token::random()?, ttl, Some(Instant::now()), max_outage);
+//!     let ttl = Duration::from_secs(30);
+//!     let mut claim = Claim::new("order:7".into(), Token::random()?, ttl, Some(Instant::now()));
 //!     claim.fenced = true;
 //!     assert!(matches!(store.acquire(&claim).await?, Acquired::Granted { fence: Some(_), .. }));
 //!

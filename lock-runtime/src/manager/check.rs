@@ -128,7 +128,7 @@ impl<'a> CheckLock<'a> {
         for attempt in 0..MAX_ATTEMPTS {
             let token = Token::random()?;
             let key = format!("{KEY_PREFIX}{token}").into();
-            let mut claim = Claim::new(key, token, ttl, Some(now()), Duration::ZERO);
+            let mut claim = Claim::new(key, token, ttl, Some(now()));
             claim.attempt = attempt;
             let lock = Self { manager, claim, in_use: Some(manager.activity().add_request()) };
             match manager.store().acquire(&lock.claim).await? {

@@ -156,8 +156,7 @@ impl Attempts<'_> {
         let is_named = manager.store().internals().has_named_connections();
         let token = Token::for_attempt(manager.watchdog().process(), is_named)
             .map_err(|error| self.failed(error))?;
-        let mut claim =
-            Claim::new(key.clone(), token, spec.terms.ttl, wait_until, self.max_outage());
+        let mut claim = Claim::new(key.clone(), token, spec.terms.ttl, wait_until);
         claim.attempt = earlier_attempts;
         claim.fenced = spec.fenced;
         claim.limit = spec.limit;

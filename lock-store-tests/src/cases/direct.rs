@@ -32,13 +32,8 @@ pub async fn frees_the_lock_of_a_dead_client<S: Store>(create: impl AsyncFn() ->
     let others = builder().connect_store(create().await).await.unwrap();
     let store = create().await;
     store.verify().await.unwrap();
-    let claim = Claim::new(
-        (&*key).into(),
-        Token::random().unwrap(),
-        ttl,
-        Some(Instant::now().into_std()),
-        SOON,
-    );
+    let claim =
+        Claim::new((&*key).into(), Token::random().unwrap(), ttl, Some(Instant::now().into_std()));
     let background = async {
         store.start(Arc::new(|| {})).await;
         pending().await

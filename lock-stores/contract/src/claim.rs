@@ -29,8 +29,8 @@ use crate::token::Token;
 ///     claim.wait_until.is_none_or(|until| Instant::now() < until)
 /// }
 ///
-/// let (ttl, max_outage) = (Duration::from_secs(30), Duration::from_secs(5));
-/// let claim = Claim::new("order:7".into(), Token::random()?, ttl, Some(Instant::now()), max_outage);
+/// let ttl = Duration::from_secs(30);
+/// let claim = Claim::new("order:7".into(), Token::random()?, ttl, Some(Instant::now()));
 /// assert!(!may_wait(&claim));
 /// # Ok::<_, lock_runtime::store::StoreError>(())
 /// ```
@@ -51,9 +51,6 @@ pub struct Claim {
     pub fenced: bool,
     /// How many holders the claim allows at a time.
     pub limit: Limit,
-    /// For how long a store may repeat failed requests by itself, to keep a waiter's position in its queue. A store
-    /// without a queue just returns the error, and the manager retries.
-    pub max_outage: Duration,
     internals: ClaimInternals,
 }
 
@@ -61,13 +58,7 @@ impl Claim {
     /// Creates the first attempt to take a plain lock without a fence. The test of a store can change that through
     /// the public fields; see the [example](super#testing-a-store).
     #[must_use]
-    pub fn new(
-        key: Key,
-        token: Token,
-        ttl: Duration,
-        wait_until: Option<Instant>,
-        max_outage: Duration,
-    ) -> Self {
+    pub fn new(key: Key, token: Token, ttl: Duration, wait_until: Option<Instant>) -> Self {
         Self {
             key,
             token,
@@ -76,7 +67,6 @@ impl Claim {
             attempt: 0,
             fenced: false,
             limit: Limit::ONE,
-            max_outage,
             internals: ClaimInternals::default(),
         }
     }

@@ -435,7 +435,7 @@ async fn keeps_the_limits_of_waiting_callers_when_another_connection_is_quick() 
 /// Sends a waiter's poll, and then records a failure. Returns the time from the send to the start of the outage.
 /// `is_served` says whether the poll itself succeeds, so that the failure is that of a later request.
 async fn start_of_outage(sender: &Sender<Echo>, is_served: bool) -> Duration {
-    let claim = Claim::new("k".into(), Token::random().unwrap(), SILENT, None, TIMEOUT * 5);
+    let claim = Claim::new("k".into(), Token::random().unwrap(), SILENT, None);
     let began = now();
     let poll = async {
         claim.note_reply();
@@ -444,7 +444,7 @@ async fn start_of_outage(sender: &Sender<Echo>, is_served: bool) -> Duration {
             claim.note_reply();
         }
         patience::note(patience::Event::FailingBy(now())).outage_end(now())
-            - (began + claim.max_outage)
+            - (began + patience::max_outage(TIMEOUT))
     };
     patience::scope(call(None), poll).await
 }

@@ -204,7 +204,7 @@ mod tests {
     }
 
     fn claim(token: Token) -> Claim {
-        Claim::new("k".into(), token, TTL, None, SECOND)
+        Claim::new("k".into(), token, TTL, None)
     }
 
     fn start() -> (Arc<Sessions<Unwatched>>, Arc<Notify>) {

@@ -113,7 +113,7 @@ mod tests {
 
     async fn wait_through_refusals(length: Duration) -> Result<Position<()>, StoreError> {
         let ttl = Duration::from_secs(30);
-        let claim = Claim::new("k".into(), Token::random().unwrap(), ttl, None, MAX_OUTAGE);
+        let claim = Claim::new("k".into(), Token::random().unwrap(), ttl, None);
         let first = (now(), Ok(Position::Behind(())));
         let caller = Caller::Call { timeout: MAX_OUTAGE / 5, wait_until: None };
         let entry = RefusedUntil(now() + length);
