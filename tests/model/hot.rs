@@ -94,7 +94,7 @@ impl World {
             Phase::InLine => match state.line.check_in(ticket, TTL, state.now) {
                 Step::Wait => {}
                 Step::Ask => state.ask(call),
-                Step::StartProxy(ticket) => {
+                Step::StartPlaceholder(ticket) => {
                     let token = PLAIN + usize::try_from(ticket).unwrap();
                     assert_eq!(state.placeholder.replace((ticket, token)), None);
                     state.store.push(token);
@@ -129,7 +129,7 @@ impl World {
 
     fn poll_placeholder(&self, state: &mut State) -> Option<()> {
         let (ticket, token) = state.placeholder.take()?;
-        let is_passed = if state.line.idle_proxy() == Some(ticket) {
+        let is_passed = if state.line.idle_placeholder() == Some(ticket) {
             false
         } else if state.store[0] == token {
             state.begin_run(ticket);
@@ -255,7 +255,7 @@ impl Model for World {
             }),
             Property::always(NO_LEAK, |_, state: &State| {
                 let is_over = state.calls == [Phase::Ended; CALLS + 1] && state.releases.is_empty();
-                let ends_placeholder = |(ticket, _)| state.line.idle_proxy() == Some(ticket);
+                let ends_placeholder = |(ticket, _)| state.line.idle_placeholder() == Some(ticket);
                 !is_over
                     || state.store.is_empty()
                     || state.placeholder.is_some_and(ends_placeholder)

@@ -102,7 +102,7 @@ impl Place {
             match (step, outage) {
                 (Step::Take(passed), _) => return Next::Take(passed.grant),
                 (Step::Release(passed), _) => self.release(passed),
-                (Step::StartProxy(ticket), _) => {
+                (Step::StartPlaceholder(ticket), _) => {
                     return Next::StartPlaceholder(self.of_placeholder(ticket));
                 }
                 (_, Some(outage)) => return Next::Ask(outage.began),
@@ -120,7 +120,7 @@ impl Place {
 
     /// Waits until no call is left for this placeholder to serve.
     pub(crate) async fn idle(&self) {
-        while self.change(|it, _| it.line.idle_proxy()) != Some(self.ticket) {
+        while self.change(|it, _| it.line.idle_placeholder()) != Some(self.ticket) {
             self.woken().await;
         }
     }
@@ -186,7 +186,7 @@ impl Place {
         let key_line = lines.entry(self.key.clone()).or_default();
         let now = now();
         let result = change(key_line, now);
-        let next = [key_line.line.next_to_wake(now), key_line.line.idle_proxy()];
+        let next = [key_line.line.next_to_wake(now), key_line.line.idle_placeholder()];
         let wakers = next.map(|next| key_line.wakers.get(&next?).cloned());
         // Otherwise, the map would grow with every key that was ever hot.
         if key_line.wakers.is_empty() {

@@ -10,8 +10,6 @@
 //! moment, and the process would never reach the front. So the line then gets a *placeholder*: a request without a body
 //! or a deadline, which waits in the store for as long as the line has calls, and passes its grant to the first of
 //! them. A line begins without one, because the placeholder runs on another thread, which would slow down each run.
-//! [`Step::StartProxy`] and [`Line::idle_proxy`] call the placeholder a *proxy*, because the feature `internals` was
-//! released with those names.
 //!
 //! An application may keep a call's future without polling it. Two rules keep such a call from blocking the line:
 //!
@@ -82,7 +80,7 @@ pub enum Step<G> {
     /// Ask the store.
     Ask,
     /// Start a placeholder under this ticket. Then check in again.
-    StartProxy(Ticket),
+    StartPlaceholder(Ticket),
     /// Hold the lock under this grant.
     Take(G),
     /// Release this grant, which was passed to a call that is not polled. Then check in again.
@@ -123,7 +121,7 @@ impl<G> Line<G> {
         if self.placeholder == Placeholder::Needed {
             let placeholder = self.draw_ticket();
             self.placeholder = Placeholder::Asking(placeholder);
-            return Step::StartProxy(placeholder);
+            return Step::StartPlaceholder(placeholder);
         }
         self.note_asking(ticket, ttl, now);
         Step::Ask
@@ -178,7 +176,7 @@ impl<G> Line<G> {
     }
 
     /// Returns the placeholder if it has to leave the store's queue, because no call waits.
-    pub fn idle_proxy(&self) -> Option<Ticket> {
+    pub fn idle_placeholder(&self) -> Option<Ticket> {
         if let Placeholder::Asking(placeholder) = self.placeholder {
             self.calls.is_empty().then_some(placeholder)
         } else {
