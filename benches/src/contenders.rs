@@ -46,7 +46,6 @@ pub(crate) enum Contender {
     /// The same, released by a command instead of a script
     RawNative,
     /// The guard API of this project
-    #[value(alias = "this")]
     Guard,
     /// The attribute of this project
     Attribute,

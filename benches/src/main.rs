@@ -107,7 +107,7 @@ fn main() -> Result<ExitCode> {
 /// Measures the scenarios. The exit code is a failure if one of them failed, or if two bodies ran at the same time.
 fn measure(chosen: &[Scenario], mut options: Options) -> Result<ExitCode> {
     options.has_all_scenarios = chosen.is_empty();
-    // Several aliases may name the same scenario, which still runs only once.
+    // In the order of the page, whichever order they were named in.
     let mut scenarios = Scenario::all();
     scenarios.retain(|scenario| chosen.is_empty() || chosen.contains(scenario));
     let publishes = options.is_complete() && options.out.is_none();

@@ -57,52 +57,38 @@ pub(crate) struct Part {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 pub(crate) enum Scenario {
     /// How long does one call take on a local Redis?
-    #[value(alias = "a")]
     LoneCall,
     /// How many locks a second do 64 tasks take?
-    #[value(alias = "b")]
     FreeKeys,
     /// How fast are free locks over a network?
-    #[value(alias = "o")]
     Link,
     /// How fast are free locks in PostgreSQL, also with slow commits?
-    #[value(alias = "slow-commits")]
     Postgres,
     /// How fast are free locks in etcd?
     Etcd,
     /// How fast are free locks in ZooKeeper?
     Zookeeper,
     /// What do Sentinel, Cluster and Redlock add to a call?
-    #[value(aliases = ["sentinel", "cluster", "redlock", "j", "k", "l"])]
     Topologies,
     /// How fast and how fair is a key that 16 tasks want, in each store?
-    #[value(aliases = ["hot-key-link", "hot-key-stores", "c"])]
     HotKey,
     /// How soon after a release does a waiter in another process start?
-    #[value(alias = "e")]
     HandOver,
     /// What do 1,000 waiters cost the server?
-    #[value(alias = "g")]
     ManyWaiters,
     /// What does `hot` gain in a flash sale?
-    #[value(aliases = ["hot-key-processes", "d"])]
     Rush,
     /// What does it cost to hold 10,000 locks, or to request them at once?
-    #[value(aliases = ["leases", "burst", "f"])]
     ManyLocks,
     /// How many round trips does each kind of call take, in each store?
-    #[value(aliases = ["shapes", "replay", "n"])]
     RoundTrips,
     /// Is one call with several keys faster than a lock for each key?
     Carts,
     /// How well do `permits` and `shared` serve many callers?
-    #[value(aliases = ["permits", "readers"])]
     Groups,
     /// How many instructions does a call cost the client?
-    #[value(alias = "i")]
     Instructions,
     /// How much compile time does the attribute add?
-    #[value(alias = "h")]
     CompileTime,
 }
 

@@ -181,20 +181,3 @@ async fn serves_a_late_record_only_within_its_period() {
 
     eventually("the new price is served", LIMIT, async || prices.get(7).await == Ok(250)).await;
 }
-
-/// The guide of version 0.1.1 used the record itself as the cache.
-#[tokio::test(start_paused = true)]
-async fn caches_with_the_attribute_alone() {
-    #[redis_lock(
-        key = "price:v1:<item>", ttl = "5s", wait = "30s", once = "10m", replay,
-        done = services.load_price(item).await, or_else = |_| Err("lock"), on_cancel = "stop",
-    )]
-    async fn price(services: &Services, item: u64) -> Result<u64, Error> {
-        services.load_price(item).await
-    }
-
-    let services = Services { latency: SECOND, ..Services::default() };
-    let reads = join_all((0..50).map(|_| price(&services, 7)));
-    assert_eq!(LockManager::in_memory().scope(reads).await, [Ok(0); 50]);
-    assert_eq!(services.queries.load(SeqCst), 1);
-}

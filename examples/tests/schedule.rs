@@ -1,7 +1,5 @@
 //! Scheduled jobs at their edges. Each instance is a process of this test program, which runs two jobs with work that
-//! the test controls. Some instances use `LockManager::job`, and others the attributes and the loop in `copied`.
-
-mod copied;
+//! the test controls.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -16,7 +14,6 @@ use lock_runtime::LockManager;
 use lock_runtime::tasks::Run;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::copied::{report, run_at, sync};
 use crate::support::LIMIT;
 
 /// The constant key of each job.
@@ -24,8 +21,6 @@ const JOBS: [&str; 2] = ["sync", "nightly:report"];
 
 /// Makes each run of an instance last until `SIGUSR1`, and then fail.
 const STUCK: (&str, &str) = ("JOB_IS_STUCK", "1");
-/// Makes an instance use the attributes and their loop.
-const COPIED: (&str, &str) = ("JOB_IS_COPIED", "1");
 /// Makes an instance run each job once for this Unix time, instead of every second.
 const DUE: &str = "JOB_DUE";
 
@@ -43,7 +38,7 @@ async fn runs_each_period_once_with_skewed_clocks() {
     let instances = [0, 1, 2].map(|index| {
         let mut command = command("runs_each_period_once_with_skewed_clocks", &redis);
         clocks[index].apply_to(&mut command);
-        Child::spawn(command.envs((index == 1).then_some(COPIED)))
+        Child::spawn(&mut command)
     });
     for job in JOBS {
         eventually("all instances have passed the same times", LIMIT, async || {
@@ -97,7 +92,7 @@ async fn starts_no_run_beside_one_that_outlasts_its_period() {
     // This instance starts after the slow run has begun, so it only knows later periods.
     let (clock, mut next) = (Clock::new(), command());
     clock.apply_to(&mut next);
-    let next = Child::spawn(next.envs([COPIED]));
+    let next = Child::spawn(&mut next);
     for job in JOBS {
         eventually("the next period has come", LIMIT, async || {
             assert_eq!(times(&next, job, "began"), [0; 0], "two runs of {job} overlap");
@@ -131,14 +126,12 @@ async fn takes_over_a_run_after_a_failure_and_after_a_crash() {
     };
     let failing = start(&[STUCK]);
     await_runs(&failing, 1).await;
-    let crashing = start(&[STUCK, COPIED]);
+    let crashing = start(&[STUCK]);
     await_waiters(&locks, 1).await;
     let succeeding = start(&[]);
     await_waiters(&locks, 2).await;
     let late = start(&[]);
     await_waiters(&locks, 3).await;
-    let late_copy = start(&[COPIED]);
-    await_waiters(&locks, 4).await;
 
     failing.send(Signal::USR1);
     await_runs(&crashing, 1).await;
@@ -153,10 +146,8 @@ async fn takes_over_a_run_after_a_failure_and_after_a_crash() {
     }
 
     await_runs(&succeeding, 1).await;
-    for late in [late, late_copy] {
-        assert!(late.exited(LIMIT).await.success());
-        assert!(JOBS.iter().all(|job| times(&late, job, "began").is_empty()));
-    }
+    assert!(late.exited(LIMIT).await.success());
+    assert!(JOBS.iter().all(|job| times(&late, job, "began").is_empty()));
 }
 
 /// Returns the command that starts a test of this file as an instance.
@@ -198,7 +189,6 @@ async fn expire(locks: &LockManager, key: &str) {
 async fn run_as_instance() -> bool {
     let Ok(url) = env::var("JOB_STORE") else { return false };
     let locks = LockManager::builder().key_prefix("lock:").connect(url).await.unwrap();
-    locks.install();
     let due = env::var(DUE).ok().map(|due| due.parse().unwrap());
     let schedule = |job| {
         let times: Box<dyn Iterator<Item = DateTime<Utc>>> = match due {
@@ -212,25 +202,8 @@ async fn run_as_instance() -> bool {
         let catch_up = Duration::from_secs(due.map_or(0, |_| 3_600));
         locks.job(job).catch_up(catch_up).at(schedule(job), work).await.unwrap();
     };
-    if env::var_os(COPIED.0).is_none() {
-        tokio::join!(job(JOBS[0]), job(JOBS[1]));
-    } else if let Some(due) = due {
-        tokio::try_join!(sync(due), report(due)).unwrap();
-    } else {
-        tokio::join!(
-            run_at(schedule(JOBS[0]), locks.clone(), sync),
-            run_at(schedule(JOBS[1]), locks.clone(), report),
-        );
-    }
+    tokio::join!(job(JOBS[0]), job(JOBS[1]));
     true
-}
-
-async fn sync_stock(due: i64) -> anyhow::Result<()> {
-    work(JOBS[0], due).await
-}
-
-async fn send_report(due: i64) -> anyhow::Result<()> {
-    work(JOBS[1], due).await
 }
 
 async fn work(job: &str, due: i64) -> anyhow::Result<()> {
