@@ -99,8 +99,8 @@
 //!   does not vote for a ttl, so the clocks have to differ by less than the ttl minus a second.
 //! - while `Builder::fence_floor` is ahead of the clock. A counted failover is safe, but after any other loss
 //!   of data, the fences begin at the floor again. Raise it before locks are taken.
-//! - for days after an upgrade from a release that added a day for each failover. Its counter
-//!   `lock-runtime:fence` serves as the floor, but only if the user may read it, and it is lost with the data.
+//! - if the server has the single counter `lock-runtime:fence`, which may be days ahead. It serves as the floor,
+//!   but only if the user may read it, and it is lost with the data.
 //!   Set `Builder::fence_floor` as well.
 //!
 //! Servers that are set up anew, without the old data, begin to count their failovers at zero. After

@@ -26,7 +26,7 @@ pub(crate) async fn lines_of(
                 Some(outcome @ ("succeeded" | "failed" | "stopped")) => outcome,
                 Some(_) => "unknown: the run is still going, or has crashed or lost its lock",
                 // A job would guess the outcome from the other fields. An operator should not get a guess.
-                None => "unknown: an older version has written this note",
+                None => "unknown: the note does not say",
             };
             lines.push(("due", time("due")?));
             lines.push(("outcome", outcome.to_owned()));

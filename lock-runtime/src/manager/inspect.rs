@@ -145,7 +145,7 @@ impl LockManager {
     /// process that is not has usually died, but it may also be cut off from the store and still at work.
     ///
     /// `None` means that this is unknown. Only Redis (but not Redlock) and PostgreSQL know it, and only for a process
-    /// of version 0.1.1 or later that connects without a pooler and names its connections. In Redis, the user of this
+    /// that connects without a pooler and names its connections. In Redis, the user of this
     /// manager needs the permission for `CLIENT LIST`.
     ///
     /// The server lists all its connections for each call, so pass all tokens at once.

@@ -73,8 +73,8 @@ impl Token {
     /// clock may be wrong, so the time may lie in the future.
     ///
     /// The time includes the wait for the lock. A call that has tried again, as after an outage or in each round of
-    /// Redlock, has the time of its last attempt. Returns `None` for the token of a group, of version 0.1.0, or of
-    /// another program.
+    /// Redlock, has the time of its last attempt. Returns `None` for a token without a version 7 UUID, such as
+    /// that of a group or of another program.
     ///
     /// ```
     /// # use lock_runtime::{LockError, LockManager, Token};

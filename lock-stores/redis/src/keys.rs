@@ -14,7 +14,7 @@ use super::topology::slot::{self, Slot};
 /// outlive its locks, so one for each lock would pile up for ever, and a single one would be in the wrong slot.
 const COUNTERS: &str = "lock-runtime:fence:";
 
-/// The single fence counter that the prototype used outside a cluster. It is only read.
+/// The single fence counter that a server outside a cluster may have stored. It is only read, so that fences stay above it.
 pub(crate) const LEGACY_COUNTER: &str = "lock-runtime:fence";
 
 /// The key with the time, in microseconds, since which a server of Redlock has persisted every write. After a

@@ -2,7 +2,7 @@
 //!
 //! All instances queue for the job's own key, `sync`, so that no two runs overlap. The holder then takes
 //! `sync:<Unix time of the run>` with `once`, whose record makes the instances behind it skip that run. Applications
-//! also take these keys with the attribute, and so do older versions, so their form must never change.
+//! may take these keys with the attribute too, and their records are stored data, so their form must never change.
 
 use std::fmt::Display;
 use std::sync::Arc;

@@ -8,8 +8,7 @@
 //! ```
 //!
 //! Only the holder of the job's lock writes it. No exclusion depends on it, and each success also has its record. So a
-//! job works without a note, as beside processes of 0.1.2, which write none. Those of 0.1.3 write no `tries`,
-//! `outcome` or `failed_at`, and those of 0.1.4 no `failed_at`.
+//! job works without a note. A stored note may lack `tries`, `outcome` and `failed_at`, so these have defaults.
 
 use std::str;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -34,7 +33,7 @@ pub(super) struct Note {
     /// How many tries of the run have begun. A try that was queued behind another is not counted.
     pub(super) tries: u32,
     /// How many tries of the run have neither failed nor been stopped. A process cannot note its own crash, so it counts
-    /// its try before the work. A success stays counted, which makes 0.1.3 wait for its record if that is late.
+    /// its try before the work. A success stays counted.
     pub(super) crashes: u32,
     pub(super) outcome: Outcome,
     /// When the last try has failed, by the clock of its instance.
@@ -167,13 +166,12 @@ impl Note {
             Some("succeeded") => Outcome::Succeeded,
             Some("failed") => Outcome::Failed,
             Some("stopped") => Outcome::Stopped,
-            // In a note of 0.1.3, only a success moves `owed` beyond the run.
+            // In a note without `outcome`, only a success moves `owed` beyond the run.
             None if owed.is_none_or(|owed| owed > due) => Outcome::Succeeded,
-            // That version notes a failure and a stop alike. The upgrade itself stops runs, which have to be repeated.
+            // Such a note shows a failure and a stop alike, and a run that was stopped has to be repeated.
             None if crashes == 0 => Outcome::Stopped,
             _ => Outcome::Unknown,
         };
-        // Version 0.1.3 writes no `tries`. Without the default, its notes would be rejected during an upgrade.
         let tries = field("tries").and_then(|count| count.parse().ok()).unwrap_or(0);
         let (next, failed_at) = (time("next"), time("failed_at"));
         Some(Self { due, next, owed, tries, crashes, outcome, failed_at })

@@ -8,8 +8,8 @@ use transport::address::{UrlParts, decode, port};
 use super::options::UrlOptions;
 
 const PORT: u16 = 5_432;
-const AMBIGUOUS: &str = "it names different hosts before the path and in `host=`: `psql` uses only the option, and \
-    earlier versions of this crate tried it last; keep the host at which your other processes lock";
+const AMBIGUOUS: &str = "it names different hosts before the path and in `host=`: `psql` uses only the option, but \
+    other clients try both; keep the host at which your other processes lock";
 
 #[derive(PartialEq)]
 pub(super) struct Host {
@@ -23,7 +23,7 @@ pub(super) struct Host {
 /// Returns the hosts of a URL, at least one.
 ///
 /// The option `host` may repeat the hosts before the path, but must not name others. libpq uses only the option,
-/// whereas earlier releases tried it last. With either choice, some processes would lock on another server unnoticed.
+/// whereas `tokio-postgres` tries it last. With either choice, some processes would lock on another server unnoticed.
 pub(super) fn read(parts: &UrlParts<'_>, options: &UrlOptions) -> Result<Vec<Host>, String> {
     let mut hosts = Vec::new();
     for (name, port) in parts.hosts()? {

@@ -1,4 +1,4 @@
--- Reads the single fence counter of the prototype, so that new fences can continue above it. Follows `counter.lua`.
+-- Reads the single fence counter that a server may have stored, so that new fences can continue above it. Follows `counter.lua`.
 --
 -- KEYS[1]  the counter
 -- Reply    its number; 0 if the key is absent, or holds something else and is therefore no counter

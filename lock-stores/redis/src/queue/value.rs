@@ -8,8 +8,8 @@ use std::time::Duration;
 use contract::internal::{TOKEN_LEN, TokenExt as _};
 use contract::{Holder, Token};
 
-/// Names the format. The scripts mark only values with this prefix. The prototype and Redlock store bare tokens and
-/// compare them exactly, so a mark would make their holders lose the lock.
+/// Names the format. The scripts mark only values with this prefix. The holder of a bare token, as in Redlock,
+/// compares it exactly, so a mark would make it lose the lock.
 const PREFIX: &[u8; 2] = b"w1";
 
 /// By how much a marked key outlives its lease. It has to equal `GRACE` in `lua/value.lua`.

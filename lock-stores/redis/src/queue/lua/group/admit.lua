@@ -1,7 +1,7 @@
 -- Shared functions: admit waiters to a group, in order of arrival.
 --
 -- A waiter's limit is the number of holders that it allows: its `permits`, or a huge number for `shared`. It cannot be
--- part of the waiter's entry, because the scripts of older versions drop an entry of any other form as dead, and take a
+-- part of the waiter's entry, whose form is fixed: the scripts drop an entry of any other form as dead, and take a
 -- hash with other fields for the application's. So limits above one are in a key of their own, `limits`: a sorted set
 -- of "<token> <limit>" with the same scores as the queue. If a limit is lost, the waiter is served as a plain one,
 -- which is always safe.

@@ -1,7 +1,7 @@
 -- Shared functions: the members of a group, which are the holders of a lock with `permits` or `shared`. Times and
 -- durations are in milliseconds.
 --
--- The lock's value is a token of the group, so plain locks and older versions see one holder, and queue behind it. It
+-- The lock's value is a token of the group, so plain locks see one holder, and queue behind it. It
 -- is never the token of a member, because that member's requests would take the whole lock for their own. The key
 -- expires with the last lease of a member.
 --
