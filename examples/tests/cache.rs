@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use harness::{Server, eventually};
+use lock_runtime::LockManager;
 use lock_runtime::testing::TestStore;
-use lock_runtime::{LockManager, redis_lock};
 use tokio::time::Instant;
 
 use self::prices::Prices;

@@ -36,7 +36,7 @@ impl OnCancel {
     }
 }
 
-/// Fails if another argument shows that stopping the body half way does harm.
+/// Requires `on_cancel` with `once` or `on_loss = "finish"`, where stopping the body half way does harm.
 fn not_required(args: &Args) -> Result<()> {
     let finishes = args.on_loss.as_ref().filter(|value| is_string(ungroup(value), "finish"));
     let (cause, name, harm) = match (&args.once, finishes) {

@@ -121,7 +121,7 @@ impl<R> Replay<R> {
         }
     }
 
-    /// Goes on with the lock, and records a success, with the `recorder` of its [`Probe`] if there is one.
+    /// Returns the lock, and what records a success: the `recorder` of its [`Probe`] if there is one.
     pub fn record(
         self,
         acquired: Acquiring,

@@ -44,9 +44,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use contract::internal::{
-    ClaimExt as _, StoreErrorExt as _, StoreInternals, Throttle, connection_name_of, lock,
-};
+use contract::internal::{StoreErrorExt as _, StoreInternals, Throttle, connection_name_of, lock};
 use contract::{
     Acquired, Alarm, BoxFuture, Claim, Holder, Key, Limit, Owned, Record, RecordValue, Release,
     Renewal, Report, Standing, Store, StoreError,

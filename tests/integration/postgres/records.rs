@@ -4,7 +4,7 @@ use harness::Postgres;
 use lock_runtime::{LockManager, LockRequest, postgres};
 
 use super::{APP, RECORDS, VERSION_5, client, count, prepare, run_once, until, url_as};
-use crate::support::{LONG_TTL, assert_fails, connect};
+use crate::support::{LONG_TTL, connect};
 
 const VALUES: &str = "SELECT count(*) FROM lock_runtime.done_value";
 

@@ -22,13 +22,13 @@ use transport::waiter::{Message, WaitTerms, Waiter};
 use transport::{Lane, Sent};
 
 use super::value::LockValue;
-use super::{ACQUIRE, QueueStore, group, record};
+use super::{ACQUIRE, QueueStore, group};
 use crate::client::checks::require_approval;
 use crate::client::connection::Connection;
 use crate::client::error::unexpected;
 use crate::client::replication::Written;
 use crate::client::script::{Call, Script, millis, whole_millis};
-use crate::keys::{self, Keys};
+use crate::keys::Keys;
 use crate::reply::Acquisition;
 
 /// The position of a waiter that could not join the queue, because the application uses one of its keys.

@@ -35,7 +35,10 @@ async fn bills_all_after_a_crash() {
     store.disconnect();
     first.abort();
     store.take_away("billing");
-    store.take_away(format!("billing:{}", due.duration_since(UNIX_EPOCH).unwrap().as_secs()));
+    store.take_away(format!(
+        "billing:{}",
+        due.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs()
+    ));
     sleep(SECOND * 300).await;
 
     assert_eq!(shop.seen().begun[14..], [15, 16, 15]);
