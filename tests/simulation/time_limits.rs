@@ -22,21 +22,21 @@ use self::script::{BUSY, QUICK, ScriptedStore, Server, State};
 /// Each cell has the caller's outcome, the seconds until then, and the number of attempts to connect.
 const EXPECTED: &str = "
 caller  Dead         Silent       IdleSilent   IdleDropped  Pause        Slow         SlowSilent   Stalled      Burst
-NoWait  fail 0.3 2   fail 1.0 0   fail 2.0 1   ok 1.0 1     fail 1.0 0   fail 1.0 0   fail 4.0 0   ok 3.0 0     ok 3.0 0
-Wait3s  fail 3.0 22  fail 3.0 2   fail 3.0 2   ok 1.0 1     fail 3.0 2   ok 2.0 1     fail 4.0 0   ok 3.0 0     ok 3.0 0
-Forever fail 5.2 39  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.0 2     ok 2.0 1     fail 9.0 2   ok 3.0 0     ok 3.0 0
-Ttl1s   fail 5.1 38  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.2 2     fail 12.3 1  fail 9.0 2   ok 3.2 0     ok 3.0 0
+NoWait  fail 0.2 2   fail 1.0 0   fail 2.0 1   ok 1.0 1     fail 1.0 0   fail 1.0 0   fail 4.0 0   ok 3.0 0     ok 3.0 0
+Wait3s  fail 2.9 23  fail 3.0 2   fail 3.0 2   ok 1.0 1     fail 3.0 2   ok 2.0 1     fail 4.0 0   ok 3.0 0     ok 3.0 0
+Forever fail 5.1 39  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.0 2     ok 2.0 1     fail 9.0 2   ok 3.0 0     ok 3.0 0
+Ttl1s   fail 5.1 38  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.2 2     fail 12.2 1  fail 9.0 2   ok 3.1 0     ok 3.0 0
 Queued  fail 5.1 38  fail 7.0 6   fail 7.1 6   ok 20.1 1    ok 20.4 2    ok 22.0 1    fail 11.5 2  ok 20.4 0    ok 20.3 0
 Once    fail 5.1 38  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.0 2     ok 6.0 1     fail 9.0 2   ok 3.0 0     ok 3.0 0
-TwoKeys fail 5.1 39  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.0 2     ok 2.0 1     fail 9.0 2   ok 3.0 0     ok 3.0 0
+TwoKeys fail 5.0 38  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.0 2     ok 2.0 1     fail 9.0 2   ok 3.0 0     ok 3.0 0
 Hot     fail 5 40    fail 5 4     fail 5 4     ok 1 1       ok 3 2       ok 6 1       fail 16 3    ok 3 0       ok 3 0
 InTurn  fail 5 39    fail 5 4     fail 5 4     ok 1 1       ok 3 2       ok 6 1       fail 9 2     ok 3 0       ok 3 0
-Job     fail 5 39    fail 8 6     fail 9 7     ok 1 1       ok 3 2       ok 6 1       fail 16 3    ok 3 0       ok 0 0
-Holder  fail 28.2 12 fail 28.2 8  fail 23.2 8  ok 40.0 1    ok 40.0 0    ok 40.0 1    fail 26.2 2  ok 40.0 0    ok 40.0 0
+Job     fail 5 39    fail 8 6     fail 8 6     ok 2 1       ok 3 2       ok 7 1       fail 17 3    ok 3 0       ok 0 0
+Holder  fail 28.2 38 fail 28.2 19 fail 28.1 19 ok 40.0 1    ok 40.0 1    ok 40.0 1    fail 26.2 6  ok 40.0 0    ok 40.0 0
 Release fail 0.1 1   fail 1.0 0   fail 2.0 1   ok 1.0 1     fail 1.0 0   fail 1.0 0   fail 4.0 0   ok 3.0 0     ok 0.0 0
 Lookup  fail 0.1 1   fail 1.0 0   fail 2.0 1   ok 1.0 1     fail 1.0 0   fail 1.0 0   fail 4.0 0   ok 3.0 0     ok 0.0 0
 Check   fail 0.2 2   fail 3.0 2   fail 3.0 2   ok 1.0 1     fail 3.0 2   ok 4.0 1     fail 7.0 1   fail 3.0 0   fail 3.0 0
-Connect fail 0.0 1   fail 10.0 9  fail 10.0 9  ok 0.0 1     ok 3.0 3     ok 4.0 2     fail 11.1 10 ok 3.0 1     ok 0.0 1
+Connect fail 0.0 1   fail 11.1 10 fail 11.1 10 ok 0.0 1     ok 3.0 3     ok 4.0 2     fail 10.0 11 ok 3.0 1     ok 0.0 1
 ";
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -98,7 +98,7 @@ pub struct LeaseState {
     /// Renewals whose replies are pending, without a routine one.
     in_flight: usize,
     /// Whether the reply to a routine renewal is pending. It is counted apart, because it may hang on a dead connection,
-    /// and must not hold up the renewal that follows an alarm.
+    /// and must not hold up the renewal that is sent after a restart or a failover.
     is_in_routine: bool,
     jitter: Jitter,
 }
@@ -206,7 +206,7 @@ impl LeaseState {
     /// so that a long ttl saves requests, but no sooner than after a second, so that a short body needs none.
     pub(super) fn age_if_stale(&self, now: Instant) -> Option<Duration> {
         let age = validity(self.terms.ttl).saturating_sub(self.margin(now));
-        // A tenth less, or a lease that was renewed at the last tick of the timer would just miss this one.
+        // Only 90 % of that. Otherwise, a lease renewed at the last tick would be slightly too young, and skip this one.
         let is_stale = age >= (self.terms.ttl / 30).max(ROUTINE_INTERVAL) * 9 / 10;
         (is_stale && self.phase == Phase::Held && self.may_begin_routine()).then_some(age)
     }

@@ -1,7 +1,7 @@
 //! [`Routine`]: chooses the leases for the [routine renewals](super::renewal) of each second.
 //!
-//! The backstop keeps a lease alive without them. So they are limited to what a store does not feel, also while it is in
-//! trouble.
+//! The backstop keeps a lease alive without them. So their number is limited, and they add little load, even to a
+//! struggling store.
 
 #[cfg(test)]
 mod tests;
@@ -9,7 +9,7 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use contract::internal::{Throttle, lock};
 use contract::{Store, StoreError};
@@ -19,6 +19,11 @@ use super::granted::GrantedLease;
 /// The most routine renewals of a manager in a second. PostgreSQL writes a row for each, so a thousand leases would
 /// otherwise multiply its write-ahead log. With more leases, each is renewed less often.
 const MAX_LEASES: usize = 100;
+
+/// For how long a server gets no routine renewal after one has timed out. The store has given up on the request, but the
+/// server may still be working on it. A new one each second would use up the connections of PostgreSQL while a commit
+/// hangs.
+pub(super) const PAUSE: Duration = Duration::from_secs(10);
 
 /// What the routine renewals of a manager share.
 #[derive(Debug, Default)]

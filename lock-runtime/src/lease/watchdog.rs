@@ -38,7 +38,7 @@ use super::backlog::Backlog;
 use super::granted::GrantedLease;
 use super::release::ReleaseJob;
 use super::renewal::{Action, Event, ROUTINE_INTERVAL};
-use super::routine::Routine;
+use super::routine::{PAUSE, Routine};
 use super::schedule::{Due, Schedule};
 use crate::error::LossCause;
 
@@ -258,16 +258,26 @@ impl Worker {
         due
     }
 
-    /// Sends renewals, and applies the result of each as soon as it is known.
-    async fn renew(self: Arc<Self>, leases: Vec<Arc<GrantedLease>>, reason: Reason) {
+    /// Sends renewals, and applies the result of each as soon as it is known. Returns whether the store has given
+    /// up waiting for the reply.
+    async fn renew(self: Arc<Self>, leases: Vec<Arc<GrantedLease>>, reason: Reason) -> bool {
         let renewals: Vec<Renewal> = leases.iter().map(|lease| lease.renewal()).collect();
         // Read before the request, because the lease counts from here.
         let sent = self.clock.now();
-        let report =
-            |index: usize, result| self.finish_renewal(&leases[index], reason, sent, result);
+        let has_timed_out = AtomicBool::new(false);
+        let report = |index: usize, result: Renewed| {
+            // A connection that is closed fails sooner, and leaves nothing behind.
+            let is_late = self.clock.now() - sent >= ROUTINE_INTERVAL / 2;
+            has_timed_out.fetch_or(
+                is_late && result.as_ref().is_err_and(StoreError::may_have_run),
+                Ordering::Relaxed,
+            );
+            self.finish_renewal(&leases[index], reason, sent, result);
+        };
         // After a panic, the leases have no result, and are renewed again as if the reply were lost.
         let renew = async { self.store.renew(&renewals, &report).await };
         catch_panic("renewal", patience::unlimited(renew)).await;
+        has_timed_out.into_inner()
     }
 
     /// Sends the routine renewals for one server. A lease that has ended or is being renewed by now is left out.
@@ -276,8 +286,8 @@ impl Worker {
         for batch in leases.chunks(self.batching().size) {
             let mut batch = batch.to_vec();
             batch.retain(|lease| lease.begin_routine());
-            if !batch.is_empty() {
-                Arc::clone(&self).renew(batch, Reason::Routine).await;
+            if !batch.is_empty() && Arc::clone(&self).renew(batch, Reason::Routine).await {
+                return sleep(PAUSE).await;
             }
         }
     }

@@ -23,6 +23,7 @@ enum Trouble {
     #[default]
     None,
     Fails,
+    TimesOut,
     /// Renewals wait until the trouble is over.
     Hangs,
 }
@@ -68,9 +69,13 @@ impl Store for Servers {
         Box::pin(async {
             if self.shard(&leases[0].key) == 1 {
                 let mut trouble = self.trouble.subscribe();
-                if *trouble.wait_for(|it| *it != Trouble::Hangs).await.unwrap() == Trouble::Fails {
-                    return (0..leases.len())
-                        .for_each(|index| report(index, Err(StoreError::not_executed("down"))));
+                let trouble = *trouble.wait_for(|it| *it != Trouble::Hangs).await.unwrap();
+                if trouble == Trouble::TimesOut {
+                    sleep(SECOND).await;
+                }
+                if trouble != Trouble::None {
+                    let error = StoreError::disconnected("down");
+                    return (0..leases.len()).for_each(|index| report(index, Err(error.clone())));
                 }
             }
             self.locks.renew(leases, report).await;
@@ -190,17 +195,10 @@ async fn keeps_the_limits_of_a_hold() {
     assert!(unrenewed.is_lost() && began.elapsed() <= SECOND * 11, "{:?}", began.elapsed());
 }
 
-/// The renewal must neither prolong `min_hold` nor revive the lock. The release waits for it, but only for a second.
+/// The renewal must neither prolong `min_hold` nor revive the lock. Only a release with `min_hold` waits for it.
 #[tokio::test(start_paused = true)]
 async fn releases_beside_a_renewal_that_hangs() {
-    let (late, too_late) = (SECOND / 2, SECOND * 2);
-    for (min_hold, is_hot, delay, next_at) in [
-        (0, false, late, 3),
-        (0, false, too_late, 4),
-        (10, false, late, 10),
-        (0, true, late, 3),
-        (0, true, too_late, 4),
-    ] {
+    for (min_hold, is_hot, next_at) in [(0, false, 3), (10, false, 10), (0, true, 3)] {
         let (servers, locks) = Servers::start();
         let request = || {
             let request = locks.lock("a").wait(SECOND * 60);
@@ -213,10 +211,23 @@ async fn releases_beside_a_renewal_that_hangs() {
         assert_eq!(servers.requests_in(3).await, [1]);
 
         let trouble = servers.trouble.clone();
-        tokio::spawn(sleep(delay).map(move |()| trouble.send_replace(Trouble::None)));
-        guard.release().await.unwrap();
+        tokio::spawn(sleep(SECOND / 2).map(move |()| trouble.send_replace(Trouble::None)));
+        let limit = if min_hold == 0 { SECOND / 4 } else { SECOND };
+        timeout(limit, guard.release()).await.unwrap().unwrap();
         let next = next.await.unwrap().unwrap();
-        assert_eq!(began.elapsed().as_secs(), next_at, "{min_hold} {is_hot} {delay:?}");
+        assert_eq!(began.elapsed().as_secs(), next_at, "{min_hold} {is_hot}");
         next.run(sleep(SECOND * 60)).await.unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pauses_after_a_timeout() {
+    let (servers, locks) = Servers::start();
+    let guards = hold(&locks, "a", 1, 30).await;
+    servers.trouble.send_replace(Trouble::TimesOut);
+    assert_eq!(servers.requests_in(10).await, [1]);
+
+    servers.trouble.send_replace(Trouble::None);
+    sleep(SECOND * 5).await;
+    assert_loss_is_noticed(&locks, &guards[0]).await;
 }
