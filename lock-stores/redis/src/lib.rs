@@ -64,12 +64,16 @@ pub mod internals {
 const SHARED_KEYS: &str = "a lock could otherwise have the name of one of your other keys in Redis";
 
 /// Adds the certificates of the options to the settings of a server.
-#[cfg_attr(not(feature = "tls"), expect(clippy::unnecessary_wraps, reason = "there are none"))]
+#[cfg(feature = "tls")]
 fn secure(options: &Options, info: ConnectionInfo) -> Result<ConnectionInfo, String> {
-    #[cfg(feature = "tls")]
-    let info = tls::apply(&options.certificates, info)?;
-    let _ = options;
-    Ok(info)
+    tls::apply(&options.certificates, info)
+}
+
+/// Refuses certificates, which the builder accepts if another store has TLS.
+#[cfg(not(feature = "tls"))]
+fn secure(options: &Options, info: ConnectionInfo) -> Result<ConnectionInfo, String> {
+    let missing = || "certificates for Redis need the feature `tls` of lock-runtime".to_owned();
+    options.certificates.is_empty().then_some(info).ok_or_else(missing)
 }
 
 fn secure_all(

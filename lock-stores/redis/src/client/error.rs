@@ -135,7 +135,7 @@ pub(crate) fn while_connecting(error: &RedisError, settings: &ConnectionInfo) ->
         }
         _ if is_closed(error) => StoreError::not_executed(format!(
             "the server closed the connection without a reply; {NO_BACKEND}; a proxy that closes it at \
-             `HELLO`, `CLIENT` or `COMMAND`, such as twemproxy, cannot be used",
+             `HELLO` or `CLIENT`, such as twemproxy, cannot be used",
         )),
         _ => StoreError::not_executed(explained(error)),
     }
