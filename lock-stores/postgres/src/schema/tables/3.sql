@@ -15,6 +15,8 @@ IF installed < 3 THEN
     expires_at timestamptz NOT NULL,
     is_released boolean NOT NULL DEFAULT false -- the holder has left, and the row stays for `min_hold`
   ) WITH (fillfactor = 70);
+  -- Fails if the table is somebody else's. The functions would only notice that when they are called.
+  PERFORM key, token, fence, expires_at FROM lock_runtime.lease LIMIT 0;
 
   -- The clients that wait for a lock. A function locks the row of the lease before it changes that lock's queue.
   CREATE TABLE IF NOT EXISTS lock_runtime.waiter (
