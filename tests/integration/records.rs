@@ -8,7 +8,7 @@ use redis::AsyncTypedCommands as _;
 
 use crate::support::{
     PATIENCE, SHORTLY, assert_fails, connect_restricted, permissions, pttl, requests, setup,
-    unprefixed, wait_for_waiters, wait_until, wait_until_absent,
+    unprefixed, wait_for_waiters, wait_until_absent,
 };
 
 /// The record of the lock `k`.
@@ -22,25 +22,18 @@ async fn finish(locks: &LockManager, key: &str, result: &str) {
 }
 
 #[tokio::test]
-async fn first_call_takes_four_requests_and_a_duplicate_one() {
+async fn first_call_takes_five_requests_and_a_duplicate_one() {
     let (server, locks, mut redis) = setup().await;
     let log = server.log();
-    // Calls take a fifth request until the connection is known to lead to one server.
-    let mut keys = (0..).map(|number| format!("warm:{number}"));
-    let takes_four = async || {
-        let key = keys.next().unwrap();
-        finish(&locks, &key, "").await;
-        requests(&log, &key).await == 4
-    };
-    wait_until("a call takes four requests", takes_four).await;
+    finish(&locks, "warm", "").await; // the server learns the scripts
 
     let guard = locks.lock("k").once(KEEP).fenced().await.unwrap();
     guard.mark_done();
     guard.release().await.unwrap();
-    assert_eq!(requests(&log, "k").await, 4);
+    assert_eq!(requests(&log, "k").await, 5);
     assert!(locks.lock("k").once(KEEP).await.unwrap_err().is_done());
     assert!(locks.lock("k").once(KEEP).replay().await.unwrap_err().is_done());
-    assert_eq!(requests(&log, "k").await, 4 + 2);
+    assert_eq!(requests(&log, "k").await, 5 + 2);
     let left = Duration::from_millis(pttl(&mut redis, RECORD).await.unsigned_abs());
     assert!(left.abs_diff(KEEP) < SHORTLY * 12, "{left:?}");
 }

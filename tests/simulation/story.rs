@@ -280,7 +280,7 @@ impl Author {
         let exits = [
             Exit::ShutdownWithin(SECOND * 9),
             Exit::ShutdownWithin(SECOND),
-            Exit::ShutdownWithin(SECOND * 25),
+            Exit::ShutdownWithin(SECOND * 11),
             Exit::DropJob(Duration::ZERO),
             Exit::DropJob(SECOND),
         ];

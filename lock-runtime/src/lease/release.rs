@@ -90,23 +90,25 @@ impl ReleaseJob {
         Ok(())
     }
 
-    /// Retries until the lease has run out, and returns whether the store has replied. Each try takes one of the
+    /// Retries until the lease has run out. Each try takes one of the
     /// `slots`, so that thousands of failed releases do not hit a recovering store at once.
-    pub(super) async fn retry(&mut self, store: &dyn Store, slots: &Semaphore) -> bool {
+    pub(super) async fn retry(&mut self, store: &dyn Store, slots: &Semaphore) {
         let mut retries = 0;
         while now() < self.until {
             sleep(BACKOFF.delay(retries).min(self.until - now())).await;
             let _slot = slots.acquire().await;
             if self.attempt(store).await {
-                return true;
+                return;
             }
             retries += 1;
         }
-        self.record.is_some() && self.retry_record(store, slots).await
+        if self.record.is_some() {
+            self.retry_record(store, slots).await;
+        }
     }
 
     /// Gives up the lock, whose lease is over, but not yet its record.
-    async fn retry_record(&mut self, store: &dyn Store, slots: &Semaphore) -> bool {
+    async fn retry_record(&mut self, store: &dyn Store, slots: &Semaphore) {
         tracing::error!(
             key = %self.release.key.logged(), template = self.template, store = store.name(),
             "the work is done but not recorded, and may run again"
@@ -119,11 +121,10 @@ impl ReleaseJob {
             // it does not expire by itself.
             is_released = is_released || store.release(&self.release).await.is_ok();
             if is_recorded {
-                return true;
+                return;
             }
             drop(slot);
             sleep(BACKOFF.delay(u32::MAX)).await;
         }
-        false
     }
 }

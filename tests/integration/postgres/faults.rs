@@ -224,7 +224,7 @@ async fn lease_in_an_old_transaction_is_as_long_as_any() {
     // In a transaction, `now()` stands still.
     database.batch_execute("BEGIN; SELECT now()").await.unwrap();
     outlast_ttl(&guard).await;
-    let taken = "SELECT (outcome = 'granted')::int::bigint FROM lock_runtime.acquire_all('{k}', '{x}', '{f}', '{1000}', '{f}', '{NULL}', '', '0')";
+    let taken = "SELECT (outcome = 'granted')::int::bigint FROM lock_runtime.acquire_all('{k}', '{x}', '{t}', '{1000}', '{f}', '{NULL}', '', '0')";
     assert_eq!(count(&database, taken).await, 0, "the lock was renewed");
     database.batch_execute("ROLLBACK").await.unwrap();
     guard.release().await.unwrap();

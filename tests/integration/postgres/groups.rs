@@ -20,7 +20,8 @@ const READER: &str = "SELECT count(*) FROM lock_runtime.acquire_members(\
 
 #[tokio::test]
 async fn serves_a_plain_request_in_its_turn() {
-    let take = "SELECT (outcome = 'granted')::int::bigint FROM lock_runtime.acquire_all('{k}', '{old}', '{f}', '{60000}', '{t}', '{5000}', 'inbox', '0')";
+    let take = "SELECT (outcome = 'granted')::int::bigint \
+                FROM lock_runtime.acquire_all('{k}', '{old}', '{t}', '{60000}', '{t}', '{5000}', 'inbox', '0')";
     let (server, locks) = setup().await;
     let old = client(&server.url()).await;
     let readers = |n| take_all((0..n).map(|_| locks.lock("k").shared().wait(PATIENCE)));
@@ -120,7 +121,7 @@ async fn reads_few_rows_of_a_large_group() {
 
 #[tokio::test]
 async fn notifies_a_reader_when_the_writer_ahead_gives_up() {
-    let queue = "SELECT lock_runtime.acquire_all('{k}', '{writer}', '{f}', '{60000}', '{f}', '{5000}', 'other', '0')";
+    let queue = "SELECT lock_runtime.acquire_all('{k}', '{writer}', '{t}', '{60000}', '{f}', '{5000}', 'other', '0')";
     let cancel = "SELECT lock_runtime.release('k', 'writer', NULL, false)";
     for give_up in [cancel, &queue.replace("5000", "NULL")] {
         let (server, locks) = setup().await;

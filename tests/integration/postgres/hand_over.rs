@@ -54,7 +54,7 @@ impl Listening {
     /// Takes `k` as another process, and resets the count of requests.
     async fn take(&self) {
         let take = "DELETE FROM request; \
-                    SELECT lock_runtime.acquire_all('{k}', '{old}', '{f}', '{600000}', '{f}', '{NULL}', '', '0')";
+                    SELECT lock_runtime.acquire_all('{k}', '{old}', '{t}', '{600000}', '{f}', '{NULL}', '', '0')";
         self.database.batch_execute(take).await.unwrap();
     }
 
@@ -132,7 +132,7 @@ async fn only_polls_after_a_false_notification_or_a_lost_listener() {
 async fn releases_a_batch_with_live_dead_and_no_waiters() {
     let (_server, database) = prepare(&[
         postgres::SCHEMA,
-        "SELECT lock_runtime.acquire_all(ARRAY[key], ARRAY[key], '{f}', '{600000}', '{f}', '{NULL}', '', '0') \
+        "SELECT lock_runtime.acquire_all(ARRAY[key], ARRAY[key], '{t}', '{600000}', '{f}', '{NULL}', '', '0') \
          FROM unnest('{live, dead, none, own}'::text[]) AS key",
         "INSERT INTO lock_runtime.waiter (key, token, channel, poll_ms, alive_until) VALUES \
          ('live', 'late', 'inbox', 5000, now()), ('live', 'first', 'inbox', 5000, now() + '1h'), \

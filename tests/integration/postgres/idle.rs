@@ -77,7 +77,7 @@ async fn renews_a_lease_that_is_shorter_than_the_timeout() {
 async fn finds_no_keys_whose_minimum_hold_is_over() {
     let (_server, owner) = prepare(&[
         postgres::SCHEMA,
-        "SELECT lock_runtime.acquire_all('{k}', '{token}', '{f}', '{60000}', '{f}', '{NULL}', '', '0')",
+        "SELECT lock_runtime.acquire_all('{k}', '{token}', '{t}', '{60000}', '{f}', '{NULL}', '', '0')",
         "SELECT lock_runtime.release('k', 'token', 0, false)",
     ])
     .await;

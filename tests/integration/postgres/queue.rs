@@ -18,7 +18,7 @@ const SHARED: &str = "NULL";
 /// Gives `k` to a plain holder, and empties its queue.
 async fn reset(database: &Client) {
     let reset = "TRUNCATE lock_runtime.lease, lock_runtime.waiter, lock_runtime.member; \
-                 SELECT lock_runtime.acquire_all('{k}', '{holder}', '{f}', '{600000}', '{f}', '{NULL}', '', '0')";
+                 SELECT lock_runtime.acquire_all('{k}', '{holder}', '{t}', '{600000}', '{f}', '{NULL}', '', '0')";
     database.batch_execute(reset).await.unwrap();
 }
 

@@ -32,7 +32,7 @@ async fn uncommitted_release_affects_only_its_key() {
 async fn uncommitted_grant_affects_only_its_key() {
     let (server, locks) = setup().await;
     let operator = client(&server.url()).await;
-    let take = "BEGIN; SELECT lock_runtime.acquire_all('{k7}', '{operator}', '{f}', '{60000}', '{f}', '{NULL}', '', '0')";
+    let take = "BEGIN; SELECT lock_runtime.acquire_all('{k7}', '{operator}', '{t}', '{60000}', '{f}', '{NULL}', '', '0')";
     operator.batch_execute(take).await.unwrap();
     let results = join_all((0..30).map(|n| locks.lock(format!("k{n}")).into_future())).await;
     for (n, result) in results.iter().enumerate() {
@@ -45,7 +45,7 @@ async fn hands_over_to_a_waiter_that_joins_during_the_release() {
     let (server, locks) = setup().await;
     let waiter = client(&server.url()).await;
     let mut guards = take_all((0..20).map(|n| locks.lock(format!("k{n}")))).await;
-    let join = "BEGIN; SELECT lock_runtime.acquire_all('{k0}', '{waiter}', '{f}', '{60000}', '{f}', '{5000}', 'inbox', '0')";
+    let join = "BEGIN; SELECT lock_runtime.acquire_all('{k0}', '{waiter}', '{t}', '{60000}', '{f}', '{5000}', 'inbox', '0')";
     waiter.batch_execute(join).await.unwrap();
     let releasing = tokio::spawn(guards.remove(0).release());
     release_all(guards).await;
@@ -90,7 +90,7 @@ async fn nightly_fenced_requests_do_not_deadlock() {
 async fn locks_the_lease_before_the_fence_slot() {
     let (server, locks) = setup().await;
     let other = client(&server.url()).await;
-    let take = "BEGIN; SELECT lock_runtime.acquire_all('{k}', '{other}', '{f}', '{60000}', '{f}', '{NULL}', '', '0')";
+    let take = "BEGIN; SELECT lock_runtime.acquire_all('{k}', '{other}', '{t}', '{60000}', '{f}', '{NULL}', '', '0')";
     other.batch_execute(take).await.unwrap();
     let request = tokio::spawn(locks.lock("k").fenced().into_future());
     until(&other, "SELECT count(*) FROM pg_locks WHERE NOT granted", 1).await;

@@ -18,8 +18,8 @@ async fn read_only_role_sees_locks_and_changes_none() {
     for call in [
         "release(key, token, NULL, true)",
         "leave(key, token, NULL, true, false)",
-        "renew(ARRAY[key], ARRAY[token], '{0}')",
-        "acquire(key, token, 0, false, NULL, '')",
+        "renew_all(ARRAY[key], ARRAY[token], '{0}', false)",
+        "acquire_all(ARRAY[key], ARRAY[token], '{f}', '{0}', '{f}', '{NULL}', '', '0')",
         "hold(key, token)",
         "hand_over(key, NULL)",
         "next_fence(key)",

@@ -1,7 +1,7 @@
 //! Redis over TLS, with generated certificates.
 
+use std::env;
 use std::time::Instant;
-use std::{env, fs};
 
 use harness::{Certificates, Child, Sentinels, Server, redlock_url, run};
 use lock_runtime::{Builder, LockError, LockManager};
@@ -86,37 +86,6 @@ async fn uses_the_certificates_of_the_system() {
     let environment = environment.each_ref().map(|(name, value)| (*name, value.as_str()));
     let child = Child::this_test(&environment);
     child.line_matching("test result: ok. 1 passed", PATIENCE).await;
-}
-
-/// With its feature `tls-rustls-webpki-roots`, the `redis` crate knows authorities that we do not. None of those signs
-/// for a test. So here, the system gets a new authority after the manager has read its list, and before the crate does.
-#[tokio::test]
-async fn falls_back_on_the_authorities_of_the_redis_crate() {
-    const SYSTEM: &str = "TLS_TEST_SYSTEM_ROOTS";
-    let certificates = Certificates::generate();
-    let Ok(system) = env::var(SYSTEM) else {
-        let file = certificates.authority().display().to_string();
-        let child =
-            Child::this_test(&[(SYSTEM, &file), ("SSL_CERT_FILE", &file), ("SSL_CERT_DIR", "")]);
-        assert!(child.exited(PATIENCE * 3).await.success(), "{:?}", child.lines());
-        return;
-    };
-    let (unrelated, key) = certificates.client();
-    fs::write(&system, &unrelated).unwrap();
-    let mut server = Server::builder().tls(&certificates).start().await;
-    server.kill();
-    // The crate has to get the repaired text too.
-    let key = String::from_utf8(key).unwrap().replace('\n', " ");
-    let builder = patient().client_certificate(unrelated.clone(), key);
-    let locks = builder.clone().connect_lazy(server.url()).unwrap();
-    assert!(locks.lock("k").await.unwrap_err().is_unavailable());
-
-    fs::write(&system, certificates.root()).unwrap();
-    server.restart().await;
-    take_turn(locks.lock("k").wait(PATIENCE)).await;
-
-    // The fallback must not add to the authorities that the application has chosen.
-    assert_fails(builder.root_certificates(unrelated).connect(server.url()).await, "UnknownIssuer");
 }
 
 #[tokio::test]

@@ -33,7 +33,7 @@ pub fn decode_key(segment: &str) -> Option<Key> {
 }
 
 /// Returns the part of an entry's name that states its limit. The limit stands in the name, so that a list of names is
-/// enough to tell who holds the lock. A plain claim has no suffix, as in versions that had no groups.
+/// enough to tell who holds the lock. A plain claim has no suffix.
 pub fn limit_suffix(limit: Limit) -> String {
     match limit.permits() {
         Some(1) => String::new(),

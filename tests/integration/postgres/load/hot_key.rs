@@ -9,7 +9,7 @@ async fn refuses_a_member_without_locking_the_row() {
     let permit = || locks.lock("full").permits(2);
     let requests = [permit(), permit(), locks.lock("written"), locks.lock("awaited").shared()];
     let (guards, other) = (take_all(requests.into_iter()).await, client(&server.url()).await);
-    let writer = "SELECT lock_runtime.acquire_all('{awaited}', '{writer}', '{f}', '{60000}', '{f}', '{5000}', 'inbox', '0')";
+    let writer = "SELECT lock_runtime.acquire_all('{awaited}', '{writer}', '{t}', '{60000}', '{f}', '{5000}', 'inbox', '0')";
     other.batch_execute(writer).await.unwrap();
 
     other.batch_execute("BEGIN; SELECT FROM lock_runtime.lease FOR UPDATE").await.unwrap();
