@@ -38,7 +38,7 @@ async fn runs_each_period_once_with_skewed_clocks() {
     let instances = [0, 1, 2].map(|index| {
         let mut command = command("runs_each_period_once_with_skewed_clocks", &redis);
         clocks[index].apply_to(&mut command);
-        Child::spawn(&mut command)
+        Child::spawn(&command)
     });
     for job in JOBS {
         eventually("all instances have passed the same times", LIMIT, async || {
@@ -92,7 +92,7 @@ async fn starts_no_run_beside_one_that_outlasts_its_period() {
     // This instance starts after the slow run has begun, so it only knows later periods.
     let (clock, mut next) = (Clock::new(), command());
     clock.apply_to(&mut next);
-    let next = Child::spawn(&mut next);
+    let next = Child::spawn(&next);
     for job in JOBS {
         eventually("the next period has come", LIMIT, async || {
             assert_eq!(times(&next, job, "began"), [0; 0], "two runs of {job} overlap");

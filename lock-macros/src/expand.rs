@@ -191,15 +191,18 @@ fn done(lock: &Lock, func: &Func) -> Option<TokenStream> {
 // parameter first, and an async block drops its captures in the order of their first mention.
 fn body(lock: &Lock, func: &Func, outside_body: &TokenStream) -> TokenStream {
     let site = Span::mixed_site();
-    let moves = |param: &Param| match lock.on_cancel {
+    let is_needed = |param: &Param| match lock.on_cancel {
         OnCancel::Stop => func.body_names(param),
         OnCancel::Finish => !param.needs_caller,
     };
-    let moved = func.params().into_iter().rev().filter(moves);
+    let moved = func.params().into_iter().rev().filter(is_needed);
     let mentions = moved.filter(|param| param.is_mutable || !param.is_plain_data).map(|param| {
         let cfgs = param.cfgs;
         let ident = param.ident;
-        quote_spanned!(site=> #(#cfgs)* let _ = &#ident;)
+        let is_marked_unused = ident.to_string().starts_with('_');
+        let allow = is_marked_unused
+            .then(|| quote_spanned!(site=> #[allow(clippy::used_underscore_binding)]));
+        quote_spanned!(site=> #(#cfgs)* #allow let _ = &#ident;)
     });
     let body = &func.body;
     // The braces are the user's, because their edition decides when temporaries are dropped. The

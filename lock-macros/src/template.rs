@@ -268,7 +268,7 @@ mod tests {
         assert_eq!(wrong(&"k".repeat(4097)), too_long);
         assert!(parts(&("k".repeat(4095) + "<id>")).is_ok());
         assert_eq!(wrong(&("k".repeat(4096) + "<id>")), too_long);
-        let words = Vec::from_iter((0..10_000).map(|n| format!("w{n}"))).join(":");
+        let words = (0..10_000).map(|n| format!("w{n}")).collect::<Vec<_>>().join(":");
         assert!(parse_with_variables(&parse_quote!(#words)).is_err());
     }
 

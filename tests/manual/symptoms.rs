@@ -12,7 +12,7 @@ fn collect_messages(folder: &Path, messages: &mut Vec<String>) {
             collect_messages(&path, messages);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let source = fs::read_to_string(path).unwrap();
-            let source = Vec::from_iter(source.split_whitespace()).join(" ");
+            let source = source.split_whitespace().collect::<Vec<_>>().join(" ");
             for call in ["tracing::warn!(", "tracing::error!(", "log!(warn", "log!( warn"] {
                 // The message is the first literal with a word in it. Others are separators, such as ", ".
                 let message = |rest: &str| {

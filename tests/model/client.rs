@@ -77,6 +77,7 @@ pub(crate) struct Client {
 
 /// What all clients have in common.
 #[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Setup {
     pub(crate) ttl: Duration,
     pub(crate) renew: bool,

@@ -84,7 +84,7 @@ fn key(key: &Key, runtime: &Path) -> (TokenStream, TokenStream) {
 /// calls, such as `stock:<sku>`. Without any, only the source text is left to go by.
 fn name_of(expr: &Expr) -> TokenStream {
     let site = Span::mixed_site();
-    let templates = Vec::from_iter(templates_in(expr).iter().map(LitStr::value));
+    let templates: Vec<String> = templates_in(expr).iter().map(LitStr::value).collect();
     if templates.is_empty() {
         return quote_spanned!(site=> ::core::stringify!(#expr));
     }

@@ -82,7 +82,9 @@ async fn spawn_and_join<R: Send + 'static>(
     let mut delivery =
         Delivery { ending: None, is_failure, key: key.clone(), template: guard.template() };
     let record = move |ending: &Ending<R>, guard: &LockGuard| {
-        ending.iter().for_each(|output| record(output, guard))
+        if let Ok(output) = ending {
+            record(output, guard);
+        }
     };
     let keep_both: OnFailure<(), Ending<R>> = OnFailure {
         or_else: (),

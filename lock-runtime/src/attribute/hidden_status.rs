@@ -42,6 +42,10 @@ const CONTAINERS: [&str; 9] =
 /// A `Result` with a value that axum can turn into a response.
 pub trait OfAxum {
     /// Whether the value in `Ok` is a response.
+    #[expect(
+        clippy::wrong_self_convention,
+        reason = "the receiver decides which trait Rust tries first"
+    )]
     fn is_response(self) -> bool;
 }
 

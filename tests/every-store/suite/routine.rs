@@ -47,9 +47,9 @@ pub async fn releases_beside_routine_renewals(store: &dyn Store) {
     let release = async |(number, guard): (u64, LockGuard)| {
         sleep(ms(976 + number * 2)).await;
         if number % 2 == 0 {
-            guard.release().await.unwrap()
+            guard.release().await.unwrap();
         } else {
-            drop(guard)
+            drop(guard);
         }
         others.lock(key(number)).wait(SOON * 2).await.unwrap().release().await.unwrap();
     };

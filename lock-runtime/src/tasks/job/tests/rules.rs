@@ -286,7 +286,7 @@ async fn begins_a_run_within_five_minutes_of_an_outage() {
         {
             let service = Service::at(start);
             let (job, seen) = (service.job(), service.clone());
-            let times = Vec::from_iter(times.iter().copied().map(time));
+            let times = times.iter().copied().map(time).collect::<Vec<_>>();
             spawn(job.at(times, async move |run| {
                 seen.begin(&run);
                 Ok::<_, &str>(())
