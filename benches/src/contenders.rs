@@ -175,7 +175,9 @@ impl Contender {
             Self::Hot => {
                 Arc::new(attribute::Hot(attribute::Attribute::connect(url, settings).await?))
             }
-            Self::Finish => Arc::new(attribute::Finish(attribute::Attribute::connect(url, settings).await?)),
+            Self::Finish => {
+                Arc::new(attribute::Finish(attribute::Attribute::connect(url, settings).await?))
+            }
             Self::Rslock => Arc::new(rslock::Rslock::new(url, settings)),
             Self::AsyncRedisLock => {
                 Arc::new(async_redis_lock::AsyncRedisLock::connect(url, settings).await?)

@@ -86,7 +86,10 @@ pub(crate) struct Workload {
 impl Workload {
     /// Returns the carts per second with one call, and key by key.
     pub(super) async fn run(self, worker: &Worker, url: &str) -> Result<[f64; 2]> {
-        let managers = try_join_all((0..MANAGERS).map(|_| LockManager::builder().key_prefix("").replicas(0).connect(url))).await?;
+        let managers = try_join_all(
+            (0..MANAGERS).map(|_| LockManager::builder().key_prefix("").replicas(0).connect(url)),
+        )
+        .await?;
         for locks in &managers {
             Way::OneCall.check_out(locks, &random_cart(self.items)).await?; // to warm up
         }
