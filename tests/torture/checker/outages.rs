@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Hold, Kind, Rules, Violation};
-use crate::PAIR;
 use crate::history::{Attempt, Entry, Event, Key};
+use crate::{PAIR, TTL};
 
-/// Maximum length of an outage.
+/// Maximum length of an outage, with the usual ttl of one second.
 const LIMIT: Duration = Duration::from_secs(10);
+/// How many waiters of a killed client may get a lock one after the other. Each blocks it for up to a ttl.
+const DEAD_WAITERS: u32 = 4;
 /// Maximum length of a failover, which is then part of the outage.
 const FAILOVER: Duration = Duration::from_secs(5);
 
@@ -38,6 +40,7 @@ pub(super) fn check(
     rules: &Rules,
 ) -> (Duration, Vec<Violation>) {
     let limit = if rules.failovers { LIMIT + FAILOVER } else { LIMIT };
+    let limit = limit + TTL.saturating_sub(Duration::from_secs(1)) * DEAD_WAITERS;
     let mut outages = Outages { limit, longest: Duration::ZERO, violations: Vec::new() };
     let mut locks: BTreeMap<Key, Lock> = BTreeMap::new();
     let mut faults = BTreeSet::new();
