@@ -20,7 +20,7 @@ async fn main() {
 }
 
 async fn take_a_lock() -> Result<(), Box<dyn Error>> {
-    let mut builder = LockManager::builder().key_prefix("").timeout(LIMIT);
+    let mut builder = LockManager::builder().key_prefix("").replicas(0).timeout(LIMIT);
     if let Some(file) = env::args().nth(2) {
         builder = builder.root_certificates(fs::read(file)?);
     }
