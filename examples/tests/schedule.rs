@@ -94,9 +94,10 @@ async fn starts_no_run_beside_one_that_outlasts_its_period() {
     clock.apply_to(&mut next);
     let next = Child::spawn(&next);
     for job in JOBS {
-        eventually("the next period has come", LIMIT, async || {
+        let third_period = times(&slow, job, "began")[0] + 2;
+        eventually("a whole period has passed", LIMIT, async || {
             assert_eq!(times(&next, job, "began"), [0; 0], "two runs of {job} overlap");
-            waiters(&locks, job).await == 1
+            waiters(&locks, job).await == 1 && Utc::now().timestamp() >= third_period
         })
         .await;
     }
