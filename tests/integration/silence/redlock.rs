@@ -111,6 +111,29 @@ async fn waits_for_a_server_again_once_it_replies() {
     eventually("the server decides a split vote", PATIENCE, is_granted).await;
 }
 
+/// A balancer forgets the connections to two servers, and a routine renewal finds that out first.
+#[tokio::test]
+async fn waits_for_a_server_whose_connection_was_replaced() {
+    let servers = join_all((0..3).map(|_| Server::builder().durable().start())).await;
+    let proxies = [1, 2].map(|number| Proxy::start(servers[number].addr()));
+    let url = redlock_url([servers[0].addr(), proxies[0].addr(), proxies[1].addr()]);
+    let logs: Vec<_> = servers.iter().map(Server::log).collect();
+    let locks = unprefixed().connect(url).await.unwrap();
+    let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
+    for log in &logs {
+        log.wait_for(|entry| entry.is("PEXPIRE") && entry.has("k"), PATIENCE).await;
+    }
+    let before = proxies.each_ref().map(Proxy::connections);
+    proxies.iter().for_each(Proxy::forget_connections);
+    run(&mut servers[0].connection().await, "SET k other").await;
+    let has_reconnected = async || (0..2).all(|it| proxies[it].connections() > before[it]);
+    eventually("the watchdog has new connections", PATIENCE, has_reconnected).await;
+
+    // The first two servers disagree, so the release needs the reply of the last one.
+    proxies[1].to_client(Mode::Delay(ms(100)));
+    guard.release().await.unwrap();
+}
+
 #[tokio::test]
 async fn waits_for_a_silent_server_that_a_majority_needs() {
     let setup = Setup::start().await;

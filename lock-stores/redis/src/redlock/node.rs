@@ -168,7 +168,9 @@ impl Node {
     pub(super) fn note_outcome<T>(&self, outcome: Result<T, StoreError>) -> Result<T, StoreError> {
         match &outcome {
             Ok(_) => self.silence.clear(),
-            Err(error) if error.is_timeout() => self.silence.report(),
+            // A timeout that counts as a disconnect concerns only one connection, such as one that a balancer has
+            // forgotten. The server may have replied on its replacement, and the next request may need its vote.
+            Err(error) if error.is_timeout() && !error.is_disconnected() => self.silence.report(),
             Err(_) => {}
         }
         outcome
