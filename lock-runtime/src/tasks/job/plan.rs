@@ -261,7 +261,9 @@ impl Plan {
                 (self.state, self.owed, self.needs_report) = (State::Settled, None, false);
             }
             Verdict::Begin | Verdict::BeginAfterWait => self.state = State::Queue,
-            Verdict::Refuse(Failure::TooLate) => self.state = State::Settled,
+            // A time from the note may only seem to be the latest, because another instance is about to begin a later
+            // run. The looks go on then, or this instance would not repeat that run after an interruption.
+            Verdict::Refuse(Failure::TooLate) if run.is_own => self.state = State::Settled,
             Verdict::Refuse(_) => {}
         }
         Some(verdict)

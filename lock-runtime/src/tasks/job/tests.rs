@@ -323,6 +323,25 @@ async fn repeats_a_run_on_an_instance_that_starts_later() {
     }
 }
 
+/// At the start of the last instance, the note still points to the missed time 120, which is too old for a run.
+#[tokio::test(start_paused = true)]
+async fn repeats_a_run_whose_note_appears_after_the_start() {
+    let service = Service::at(50);
+    let first = service.start(service.job().once(MINUTE * 2), 1);
+    sleep_until(119).await;
+    first.abort();
+    sleep_until(181).await;
+    service.start_at(service.job().once(MINUTE * 2), 240, 1);
+    sleep_until(182).await;
+    let locks = service.store.manager();
+    service.start(service.job_of(&locks).once(MINUTE * 2).catch_up(SECOND * 10), 50);
+    sleep_until(183).await;
+    locks.shutdown_within(SECOND).await;
+    sleep_until(230).await;
+    let runs: Vec<_> = service.runs().into_iter().map(|(due, _)| due).collect();
+    assert_eq!(runs, [60, 180, 180]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn gives_up_a_run_after_crashes_but_not_after_stops() {
     for (end, tries) in [("crash", 5), ("shutdown", 8), ("drop", 8)] {
