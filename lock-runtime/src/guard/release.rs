@@ -122,8 +122,7 @@ impl LockGuard {
         }
         // Renewals travel on the watchdog's connection, so this release could overtake one. A store may keep the token
         // in the key for `min_hold`, and the late renewal would then extend it by a whole ttl.
-        let has_min_hold = || self.lease.release_request().keep().is_some();
-        if self.lease.renewal_in_flight() && has_min_hold() && runtime_with_timers().is_ok() {
+        if self.lease.renewal_in_flight() && runtime_with_timers().is_ok() {
             let _ = Box::pin(timeout(self.manager.timeout(), self.lease.renewals_finished())).await;
         }
         let released =
