@@ -21,8 +21,8 @@ use super::granted::GrantedLease;
 const MAX_LEASES: usize = 100;
 
 /// For how long a server gets no routine renewal after one has timed out. The store has given up on the request, but the
-/// server may still be working on it. A new one each second would use up the connections of PostgreSQL while a commit
-/// hangs.
+/// server may still be working on it. A paused PgBouncer, for example, would otherwise get a further connection with
+/// each renewal, until it refuses all clients.
 pub(super) const PAUSE: Duration = Duration::from_secs(10);
 
 /// What the routine renewals of a manager share.

@@ -258,20 +258,17 @@ impl Worker {
         due
     }
 
-    /// Sends renewals, and applies the result of each as soon as it is known. Returns whether the store has given
-    /// up waiting for the reply.
+    /// Sends renewals, and applies the result of each as soon as it is known. Returns whether a request has
+    /// timed out after it was sent, so that the server may still be working on it.
     async fn renew(self: Arc<Self>, leases: Vec<Arc<GrantedLease>>, reason: Reason) -> bool {
         let renewals: Vec<Renewal> = leases.iter().map(|lease| lease.renewal()).collect();
         // Read before the request, because the lease counts from here.
         let sent = self.clock.now();
         let has_timed_out = AtomicBool::new(false);
         let report = |index: usize, result: Renewed| {
-            // A connection that is closed fails sooner, and leaves nothing behind.
-            let is_late = self.clock.now() - sent >= ROUTINE_INTERVAL / 2;
-            has_timed_out.fetch_or(
-                is_late && result.as_ref().is_err_and(StoreError::may_have_run),
-                Ordering::Relaxed,
-            );
+            if result.as_ref().is_err_and(|error| error.is_timeout() && error.may_have_run()) {
+                has_timed_out.store(true, Ordering::Relaxed);
+            }
             self.finish_renewal(&leases[index], reason, sent, result);
         };
         // After a panic, the leases have no result, and are renewed again as if the reply were lost.

@@ -70,11 +70,9 @@ impl Store for Servers {
             if self.shard(&leases[0].key) == 1 {
                 let mut trouble = self.trouble.subscribe();
                 let trouble = *trouble.wait_for(|it| *it != Trouble::Hangs).await.unwrap();
-                if trouble == Trouble::TimesOut {
-                    sleep(SECOND).await;
-                }
                 if trouble != Trouble::None {
                     let error = StoreError::disconnected("down");
+                    let error = error.timeout_if(trouble == Trouble::TimesOut);
                     return (0..leases.len()).for_each(|index| report(index, Err(error.clone())));
                 }
             }
@@ -195,10 +193,17 @@ async fn keeps_the_limits_of_a_hold() {
     assert!(unrenewed.is_lost() && began.elapsed() <= SECOND * 11, "{:?}", began.elapsed());
 }
 
-/// The renewal must neither prolong `min_hold` nor revive the lock. Only a release with `min_hold` waits for it.
+/// The renewal must neither prolong `min_hold` nor revive the lock. The release waits for it, but only for a second.
 #[tokio::test(start_paused = true)]
 async fn releases_beside_a_renewal_that_hangs() {
-    for (min_hold, is_hot, next_at) in [(0, false, 3), (10, false, 10), (0, true, 3)] {
+    let (late, too_late) = (SECOND / 2, SECOND * 2);
+    for (min_hold, is_hot, delay, next_at) in [
+        (0, false, late, 3),
+        (0, false, too_late, 4),
+        (10, false, late, 10),
+        (0, true, late, 3),
+        (0, true, too_late, 4),
+    ] {
         let (servers, locks) = Servers::start();
         let request = || {
             let request = locks.lock("a").wait(SECOND * 60);
@@ -211,11 +216,10 @@ async fn releases_beside_a_renewal_that_hangs() {
         assert_eq!(servers.requests_in(3).await, [1]);
 
         let trouble = servers.trouble.clone();
-        tokio::spawn(sleep(SECOND / 2).map(move |()| trouble.send_replace(Trouble::None)));
-        let limit = if min_hold == 0 { SECOND / 4 } else { SECOND };
-        timeout(limit, guard.release()).await.unwrap().unwrap();
+        tokio::spawn(sleep(delay).map(move |()| trouble.send_replace(Trouble::None)));
+        guard.release().await.unwrap();
         let next = next.await.unwrap().unwrap();
-        assert_eq!(began.elapsed().as_secs(), next_at, "{min_hold} {is_hot}");
+        assert_eq!(began.elapsed().as_secs(), next_at, "{min_hold} {is_hot} {delay:?}");
         next.run(sleep(SECOND * 60)).await.unwrap();
     }
 }
