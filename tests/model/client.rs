@@ -83,6 +83,8 @@ pub(crate) struct Setup {
     pub(crate) renew: bool,
     /// Whether a holder may be chosen for a routine renewal. That can happen at any time here, whatever its age.
     pub(crate) has_routine: bool,
+    /// Whether a holder may pass its lease on to the next call of its manager.
+    pub(crate) is_hot: bool,
     pub(crate) max_hold: Option<Duration>,
     /// How long each client waits; `None`: without a limit.
     pub(crate) wait: [Option<Duration>; 4],

@@ -147,6 +147,13 @@ fn keeps_rules_with_routine_renewals() {
 }
 
 #[test]
+fn keeps_rules_with_routine_renewals_of_a_hot_lock() {
+    let mut world = renewed(prompt(World::new(&[1, 1], 6, 1)));
+    (world.setup.has_routine, world.setup.is_hot) = (true, true);
+    check(world);
+}
+
+#[test]
 fn keeps_rules_with_short_waits() {
     check(impatient(World::new(&[1, 1], 4, 1)));
 }

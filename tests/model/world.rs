@@ -45,6 +45,8 @@ pub(crate) enum Step {
     Act(usize),
     /// The timer of a client's watchdog ticks.
     Routine(usize),
+    /// A holder passes the lock to the next `hot` call of its manager.
+    PassOn(usize),
     /// A client releases the lock, or gives up.
     End(usize),
     /// The server executes the next command of a client.
@@ -83,6 +85,9 @@ impl Model for World {
             if self.setup.has_routine && matches!(client.phase, Phase::Holding(..)) && may_send {
                 steps.push(Step::Routine(number));
             }
+            if self.setup.is_hot && matches!(client.phase, Phase::Holding(..)) {
+                steps.push(Step::PassOn(number));
+            }
             if client.is_running() && may_send {
                 steps.push(Step::End(number));
             }
@@ -113,6 +118,7 @@ impl Model for World {
             Step::Start(number) => clients[number].start(tick, &self.setup),
             Step::Act(number) => clients[number].act(tick, &self.setup),
             Step::Routine(number) => clients[number].renew_routinely(tick, &self.setup),
+            Step::PassOn(number) => clients[number].pass_on(tick, &self.setup),
             Step::End(number) => clients[number].end(tick, &self.setup),
             Step::Execute(number) => state.execute(number, self),
             Step::Read(number) => {
@@ -144,6 +150,7 @@ impl World {
             ttl: Duration::from_millis(150),
             renew: false,
             has_routine: false,
+            is_hot: false,
             max_hold: None,
             wait: [None; 4],
             fenced: [false; 4],

@@ -217,7 +217,7 @@ impl LeaseState {
 
     /// Returns the instant from which the lease counts, if another call may go on under it. That is not so while a
     /// renewal is due or in flight: each call would send the renewal anew, and might end before its reply.
-    pub(crate) fn counts_from_if_fresh(&self, now: Instant) -> Option<Instant> {
+    pub fn counts_from_if_fresh(&self, now: Instant) -> Option<Instant> {
         let is_fresh = !self.renewal_in_flight() && now < self.renew_at;
         self.expires_at.checked_sub(validity(self.terms.ttl)).filter(|_| is_fresh)
     }

@@ -112,6 +112,14 @@ impl Client {
         }
     }
 
+    /// Gives the next `hot` call a lease of its own under the same token, unless a renewal has to come first.
+    pub(crate) fn pass_on(&mut self, tick: u64, setup: &Setup) {
+        let Phase::Holding(lease, grant) = &self.phase else { return };
+        if let Some(sent) = lease.counts_from_if_fresh(at(tick)) {
+            self.granted(sent, *grant, tick, setup);
+        }
+    }
+
     fn granted(&mut self, sent: Instant, grant: Grant, tick: u64, setup: &Setup) {
         let sent = if setup.has(Bug::LeaseFromReply) { at(tick) } else { sent };
         let Setup { ttl, renew, max_hold, .. } = *setup;
