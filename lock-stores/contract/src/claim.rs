@@ -92,8 +92,6 @@ impl Claim {
 pub trait ClaimExt: Sized {
     fn internals(&self) -> &ClaimInternals;
 
-    fn internals_mut(&mut self) -> &mut ClaimInternals;
-
     /// Returns the release of whatever the claim may have taken: the lock, or a position in its queue.
     fn abandon(&self) -> Release;
 
@@ -108,10 +106,6 @@ pub trait ClaimExt: Sized {
 impl ClaimExt for Claim {
     fn internals(&self) -> &ClaimInternals {
         &self.internals
-    }
-
-    fn internals_mut(&mut self) -> &mut ClaimInternals {
-        &mut self.internals
     }
 
     fn abandon(&self) -> Release {
