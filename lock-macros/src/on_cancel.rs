@@ -25,11 +25,11 @@ const CHOICES: &str = "write `on_cancel = \"finish\"` to run the body to its end
 impl OnCancel {
     pub(crate) fn check(args: &Args, func: &Func) -> Result<Self> {
         match args.on_cancel.as_ref().map(ungroup) {
-            None => not_required(args).map(|()| Self::Stop),
+            None => require_if_harmful(args).map(|()| Self::Stop),
             Some(value) if is_string(value, "stop") => Ok(Self::Stop),
             Some(value) if is_string(value, "finish") => {
                 let params = both(without_borrows(args, func), without_wildcards(func));
-                both(is_outermost(value, func), params).map(|_| Self::Finish)
+                both(is_nearest_to_fn(value, func), params).map(|_| Self::Finish)
             }
             Some(value) => refuse(value, "`on_cancel` must be \"stop\" or \"finish\"", CHOICES),
         }
@@ -37,7 +37,7 @@ impl OnCancel {
 }
 
 /// Requires `on_cancel` with `once` or `on_loss = "finish"`, where stopping the body half way does harm.
-fn not_required(args: &Args) -> Result<()> {
+fn require_if_harmful(args: &Args) -> Result<()> {
     let finishes = args.on_loss.as_ref().filter(|value| is_string(ungroup(value), "finish"));
     let (cause, name, harm) = match (&args.once, finishes) {
         (Some(once), _) => (once, "`once`", "and a retry repeats its work"),
@@ -52,7 +52,7 @@ fn not_required(args: &Args) -> Result<()> {
 }
 
 /// An attribute below this one runs outside it, so each call would be refused as nested.
-fn is_outermost(value: &Expr, func: &Func) -> Result<()> {
+fn is_nearest_to_fn(value: &Expr, func: &Func) -> Result<()> {
     if func.locks_below().next().is_none() {
         return Ok(());
     }
@@ -63,8 +63,8 @@ fn is_outermost(value: &Expr, func: &Func) -> Result<()> {
     )
 }
 
-/// Rejects a borrowed parameter, unless only the arguments of the attribute use it. Those are evaluated before the task starts. Even a
-/// parameter that nothing uses may stand for something that has to last, as a `&MutexGuard` does.
+/// Rejects a borrowed parameter, unless only the arguments of the attribute use it. Those are evaluated before the task
+/// starts. Even a parameter that nothing uses may stand for something that has to last, as a `&MutexGuard` does.
 fn without_borrows(args: &Args, func: &Func) -> Result<()> {
     let written = args.tokens.to_string();
     let is_for_attribute = |param: &Param| {
