@@ -6,7 +6,7 @@ use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use harness::eventually;
+use harness::{Entry, eventually};
 use lock_runtime::{LockError, LockManager, LossCause, redis_lock};
 use tokio::time::sleep;
 
@@ -74,13 +74,15 @@ async fn stops_a_stuck_body_at_max_hold() {
     assert!(matches!(end, Err(LockError::Lost { cause: LossCause::MaxHold, .. })), "{end:?}");
     assert!(held >= ms(4_500), "{held:?}");
     wait_until_absent(&mut redis, "stuck-body", SHORTLY).await;
-    sleep(ms(1_000)).await; // until the second renewal would be due
+    sleep(ms(1_500)).await; // until the next renewal would have been sent
     log.settle().await;
-    let since = log.wait_for(|entry| is_grant(entry, "stuck-body"), SHORTLY).await.at;
+    // A renewal that leaves just before `max_hold` arrives just after it, so this goes by the order of the commands, and
+    // not by their times. The watchdog sends the release on the connection of its renewals.
     let entries = log.entries();
-    let renewals: Vec<_> = entries.iter().filter(|entry| is_renewal(entry, "4000")).collect();
-    assert!(!renewals.is_empty());
-    assert!(renewals.iter().all(|renewal| renewal.at < since + ms(4_500)), "{renewals:#?}");
+    let release = entries.iter().position(|entry| entry.is("DEL")).unwrap();
+    let renewals = |part: &[Entry]| part.iter().filter(|entry| is_renewal(entry, "4000")).count();
+    assert!(renewals(&entries[..release]) > 0, "{entries:#?}");
+    assert_eq!(renewals(&entries[release..]), 0, "{entries:#?}");
 }
 
 #[tokio::test]

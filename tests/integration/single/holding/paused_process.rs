@@ -66,7 +66,7 @@ async fn sends_few_renewals_after_a_pause() {
         eventually("all are held", SHORTLY, held).await;
         holder.pause();
     }
-    // A lease of 8 s is renewed after 4.7 to 5.3 s, and ends after 7.5 s.
+    // A lease of 8 s misses five routine renewals and its backstop in this time, and ends after 7.5 s.
     sleep(ms(5_500)).await;
     log.settle().await;
     let renewals =
@@ -80,14 +80,15 @@ async fn sends_few_renewals_after_a_pause() {
     slow.resume();
     quick.resume();
     let lost = |holder: &Child| holder.lines().iter().filter(|line| *line == "lost").count();
+    // On a busy machine, a routine renewal may have come before the pause.
+    let is_renewed = |(now, before): (&[usize; 2], &[usize; 2])| now[0] > before[0];
     let has_caught_up =
-        async || lost(&quick) == TASKS && count().iter().all(|[renewed, _]| *renewed > 0);
+        async || lost(&quick) == TASKS && count().iter().zip(&before).all(is_renewed);
     eventually("both have caught up", SHORTLY, has_caught_up).await;
     sleep(ms(500)).await; // further renewals would follow at once
     log.settle().await;
     for ([renewed, ended], [renewed_before, ended_before]) in count().into_iter().zip(before) {
-        assert_eq!(renewed_before, 0, "it was renewed before the pause");
-        assert!((1..=2).contains(&renewed), "{renewed} renewals");
+        assert!((1..=2).contains(&(renewed - renewed_before)), "{renewed_before}, then {renewed}");
         assert_eq!(ended, ended_before, "an expired lease was renewed");
     }
     assert_eq!((lost(&slow), lost(&quick)), (0, TASKS));
