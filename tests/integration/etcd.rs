@@ -79,7 +79,7 @@ async fn loses_a_lock_at_once_when_its_lease_is_revoked() {
 async fn serves_a_waiter_whose_lease_was_revoked() {
     let (etcd, locks, others) = setup().await;
     let guard = locks.lock("k").await.unwrap();
-    let waiting = tokio::spawn(others.lock("k").ttl(ms(10_000)).wait(PATIENCE).into_future());
+    let waiting = tokio::spawn(others.lock("k").ttl(ms(10_000)).wait(LONG_TTL).into_future());
     wait_until("it waits", async || keys(&etcd, "k").len() == 2).await;
     let waiter = keys(&etcd, "k").remove(1);
     let created = || {
