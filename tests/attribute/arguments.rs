@@ -130,7 +130,7 @@ async fn drops_used_arguments_before_the_release() {
     let released = async |key: &str| {
         log.settle().await;
         let commands = log.commands_on(key);
-        let release = commands.iter().find(|command| command.is_deletion()).unwrap();
+        let release = commands.iter().find(|command| command.is("DEL")).unwrap();
         SystemTime::UNIX_EPOCH + release.at
     };
 

@@ -168,7 +168,7 @@ async fn takes_the_lock_of_the_lowest_attribute_first() {
     assert_eq!(locking("inner:1", call).await.unwrap(), 1);
     log.settle().await;
     let mut commands = log.entries();
-    commands.retain(|command| command.is("SET") || command.is_deletion());
+    commands.retain(|command| command.is("SET") || command.is("DEL"));
     commands.retain(|command| command.has("inner:1") || command.has("outer:1"));
     let keys: Vec<_> = commands.iter().map(|command| command.args[1].as_str()).collect();
     assert_eq!(keys, ["outer:1", "inner:1", "inner:1", "outer:1"]);

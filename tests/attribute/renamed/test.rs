@@ -30,7 +30,7 @@ async fn locks_under_other_names_and_without_cfg_test() {
     log.settle().await;
     for key in ["re:1", "in:1", "doc:1", "lvl:10", "part:1"] {
         let mut commands = log.commands_on(key);
-        commands.retain(|command| command.is("SET") || command.is_deletion());
+        commands.retain(|command| command.is("SET") || command.is("DEL"));
         assert_eq!(commands.len(), 2, "{key}");
     }
 }

@@ -28,12 +28,6 @@ impl Entry {
         self.name().eq_ignore_ascii_case(name)
     }
 
-    /// Returns whether this deletes a key.
-    #[must_use]
-    pub fn is_deletion(&self) -> bool {
-        self.is("DEL")
-    }
-
     /// Returns whether a script ran the command, not a client.
     #[must_use]
     pub fn from_script(&self) -> bool {

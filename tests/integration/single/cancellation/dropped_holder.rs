@@ -36,7 +36,7 @@ async fn releases_after_its_caller_is_gone() {
         let release_is_sent = async { ended.await.unwrap().await };
         drop_at(locked(&locks, key, RENEWED_TTL, body), release_is_sent).await;
         direction(&proxy, Mode::Pass);
-        log.wait_for(|entry| entry.is_deletion() && entry.has(key), SHORTLY).await;
+        log.wait_for(|entry| entry.is("DEL") && entry.has(key), SHORTLY).await;
     }
 
     assert_eq!(count_keys(&mut redis).await, 0);

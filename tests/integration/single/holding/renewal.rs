@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use harness::{Entry, Mode, Proxy, eventually};
+use harness::{Mode, Proxy, eventually};
 use lock_runtime::{LockError, LockManager, redis_lock};
 use redis::AsyncTypedCommands as _;
 use tokio::runtime::Handle;
@@ -75,7 +75,7 @@ async fn ends_all_tasks_with_the_call() {
     // One command may release several of them.
     for end in ["return", "error", "panic", "abort", "drop"] {
         let key = format!("ended-call:{end}");
-        log.wait_for(|entry| entry.is_deletion() && entry.has(&key), SHORTLY).await;
+        log.wait_for(|entry| entry.is("DEL") && entry.has(&key), SHORTLY).await;
     }
     assert_eq!(count_keys(&mut redis).await, 0);
     eventually("the tasks have ended", SHORTLY, async || tasks() == start).await;
@@ -113,7 +113,7 @@ async fn sends_no_renewal_after_the_release() {
         for key in entry.args.iter().filter(|arg| arg.starts_with("released-key-")) {
             assert!(!released.contains_key(key), "{entry:?} after the release");
             renewed += usize::from(entry.is("pexpire"));
-            if entry.is_deletion() {
+            if entry.is("DEL") {
                 released.insert(key.clone(), entry.clone());
             }
         }
@@ -140,7 +140,7 @@ async fn sends_no_first_renewal_after_the_release() {
     let token = &words(&log, "first-renewal")[0];
     let commands = log.commands_on(token);
     assert!(commands.iter().any(|entry| is_renewal(entry, "4000")), "{commands:#?}");
-    let released = log.commands_on("first-renewal").pop().filter(Entry::is_deletion);
+    let released = log.commands_on("first-renewal").pop().filter(|entry| entry.is("DEL"));
     assert!(released.is_some(), "there are commands after the release: {commands:#?}");
 }
 

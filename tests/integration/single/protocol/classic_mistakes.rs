@@ -50,7 +50,7 @@ async fn compares_the_token_before_the_delete() {
         assert!(is_script(entry) && entry.has(token), "{entry:?}");
     }
     let last = commands.last().unwrap();
-    assert!(last.is_deletion(), "{commands:#?}");
+    assert!(last.is("DEL"), "{commands:#?}");
 
     assert!(matches!(released, Err(LockError::Lost { .. })), "{released:?}");
     assert_eq!(redis.get("classic:foreign").await.unwrap().unwrap(), "another holder");
