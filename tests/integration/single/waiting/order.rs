@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{
     LONG, SHORTLY, count_keys, grants_in_order, hold_times, is_acquire, is_release, ms, occupy,
-    queued_words, setup, spawn_holder, wait_for_waiters,
+    queued_words, setup, spawn_holder, wait_for_waiters, wait_until_watched,
 };
 
 /// Waits for the lock `k` and releases it at once.
@@ -25,6 +25,8 @@ async fn turn(locks: LockManager) {
 async fn serves_waiters_of_one_process_in_order() {
     const WAITERS: usize = 16;
     let (server, locks, mut redis) = setup().await;
+    // The watchdog connects in the background, and its handshake publishes a trial message, which must not be counted.
+    wait_until_watched(&server).await;
     let (log, began) = (server.log(), Instant::now());
     let guard = locks.lock("k").await.unwrap();
     let turns: JoinSet<()> = (0..WAITERS).map(|_| turn(locks.clone())).collect();
@@ -37,7 +39,8 @@ async fn serves_waiters_of_one_process_in_order() {
     assert_eq!(grants.len(), 1 + WAITERS);
     let holds = hold_times(&log, &grants);
     assert!(holds[WAITERS / 2] < ms(250), "a waiter is not notified at once: {holds:?}");
-    assert_eq!(log.count(|entry| entry.is("PUBLISH")), WAITERS);
+    let messages: Vec<_> = log.entries().into_iter().filter(|entry| entry.is("PUBLISH")).collect();
+    assert_eq!(messages.len(), WAITERS, "{messages:#?}");
     // One command to try, one to join the queue and one to release. If the test takes long, also a poll each second.
     let polls = log.count(|entry| is_acquire(entry, "k")) - WAITERS;
     assert!(polls as u64 <= began.elapsed().as_secs() * WAITERS as u64, "{polls} polls");
