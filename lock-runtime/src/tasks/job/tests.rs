@@ -323,7 +323,7 @@ async fn repeats_a_run_on_an_instance_that_starts_later() {
     }
 }
 
-/// At the start of the last instance, the note still points to the missed time 120, which is too old for a run.
+/// When the instance with `at` starts, the note still points to the missed time 120, which is too old for a run.
 #[tokio::test(start_paused = true)]
 async fn repeats_a_run_whose_note_appears_after_the_start() {
     let service = Service::at(50);
