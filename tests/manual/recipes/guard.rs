@@ -8,7 +8,7 @@ use crate::support::{IN_A_ROW, setup};
 async fn pay(locks: &LockManager, id: u64) -> Result<String, LockError> {
     let guard = locks.lock(key!("order:<id>")).await?;
     let result = guard.run(charge(id)).await; // stops `charge` if the lock is lost
-    // Also after a failure, because dropping the guard only begins the release.
+    // Release even if `charge` has failed, because dropping the guard only begins the release.
     match guard.release().await {
         Err(error) if error.is_lost() => Err(error),
         _ => result, // if the store is down, the release is retried in the background
