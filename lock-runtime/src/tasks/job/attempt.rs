@@ -70,12 +70,13 @@ impl Job {
         Ok(has_replied)
     }
 
-    /// Takes the locks of the job and of the run, or fails with [`LockError::Done`].
-    pub(super) async fn take_locks(&self, due: SystemTime) -> Result<[LockGuard; 2], LockError> {
-        self.add_run_lock(self.request_for_job().wait_forever().await?, due).await
+    /// Queues for the lock of the job.
+    pub(super) async fn take_job_lock(&self) -> Result<LockGuard, LockError> {
+        self.request_for_job().wait_forever().await
     }
 
-    async fn add_run_lock(
+    /// Takes the lock of the run too, or fails with [`LockError::Done`].
+    pub(super) async fn add_run_lock(
         &self,
         job_lock: LockGuard,
         due: SystemTime,
@@ -93,7 +94,7 @@ impl Job {
     }
 
     /// Completes when the note shows that the run has begun. Errors of the store are ignored, because the concurrent
-    /// request for the locks reports them. A refusal ends the polling, because it usually means a missing permission.
+    /// request for the lock reports them. A refusal ends the polling, because it usually means a missing permission.
     ///
     /// Only one read is pending at a time. It waits with the other reads of records, so it delays no renewal.
     pub(super) async fn await_beginning(&self, due: SystemTime) {

@@ -134,10 +134,10 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
     /// Waits until the work of a run may begin.
     async fn queue(&mut self, attempt: Attempt) -> Result<Try<'a>, Ending> {
         let (job, due) = (self.job, attempt.run.due);
-        let mut granted = pin!(job.take_locks(due));
-        let locks = tokio::select! {
+        let mut granted = pin!(job.take_job_lock());
+        let job_lock = tokio::select! {
             biased;
-            locks = self.meanwhile(&mut granted) => locks,
+            job_lock = self.meanwhile(&mut granted) => job_lock,
             // A queued instance has to learn now that the run has begun: in an outage or at a shutdown, it can no
             // longer read the note.
             () = job.await_beginning(due) => {
@@ -145,6 +145,8 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
                 self.meanwhile(granted).await
             }
         }?;
+        // No other instance can begin the run now, so further polls of the note would only slow down a burst of jobs.
+        let locks = self.meanwhile(job.add_run_lock(job_lock, due)).await?;
         // The wait may have been long, or the machine may have been suspended.
         let now = self.clock.now().await;
         self.meanwhile(job.begin(locks, attempt, now, self.clock.believed())).await
