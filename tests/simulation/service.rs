@@ -203,8 +203,10 @@ impl Service {
     fn draw_limit(&self, request: LockRequest) -> LockRequest {
         let world = &self.instance.world;
         let time = world.draw(|rng| between(rng, SECOND..SECOND * 8));
+        // `min_hold` keeps a key beyond the shutdown, so at the end of the story, that key would look like a leak.
+        let is_near_the_end = world.now() + MINUTE > world.settings.kind.length();
         match world.draw(|rng| rng.u8(..8)) {
-            0 => request.min_hold(time),
+            0 if !is_near_the_end => request.min_hold(time),
             1 => request.max_hold(time),
             2 => request.renew(false),
             _ => request,
