@@ -14,8 +14,8 @@ use anyhow::{Context as _, Error, anyhow};
 use procfs::process::{Process, Stat, all_processes};
 use rustix::io::Errno;
 use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group,
-    set_child_subreaper, wait,
+    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpid, kill_process,
+    kill_process_group, set_child_subreaper, wait, waitid,
 };
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::timeout;
@@ -222,6 +222,13 @@ fn stat(pid: Pid) -> Option<Stat> {
 
 /// Returns all descendants of this process, except `others` and their descendants.
 fn descendants(others: &[Pid]) -> Vec<Pid> {
+    // A process without children has no descendants. That is usual before and after the command,
+    // and the scan would hold the lock for longer the more processes the machine has. `NOWAIT`
+    // leaves the status of a child that has ended for `command_ended`.
+    let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    if matches!(waitid(WaitId::All, peek), Err(Errno::CHILD)) {
+        return Vec::new();
+    }
     let processes = all_processes().into_iter().flatten().flatten();
     let parents: Vec<_> = processes
         .filter_map(|process| process.stat().ok())
