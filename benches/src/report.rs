@@ -70,8 +70,8 @@ fn summary_page(results: &Results) -> Result<String> {
     write_conditions(&mut text, results)?;
     paragraph(
         &mut text,
-        "The factors for free keys depend on the machine: on a faster one, 64 tasks took 0.74 to 1.36 \
-         times as many locks a second as with the lock by hand, depending on threads and pinning.",
+        "The factors depend on the machine, so repeat the measurements that matter to you. \
+         [Ten times the load](../../benches/README.md#ten-times-the-load) costs about ten times as much.",
     );
     paragraph(
         &mut text,
