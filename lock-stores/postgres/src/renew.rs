@@ -48,13 +48,13 @@ impl Renewer {
     pub(super) fn new(own: Connector) -> Self {
         Self {
             waiting: Mutex::default(),
-            own_pool: Pool::new(own),
+            own_pool: Pool::new(own.into_spare()),
             needs_own: AtomicBool::new(false),
         }
     }
 
-    /// Returns the connection for renewals, if they need one and it is healthy. It never waits: if the connection has
-    /// to be opened, that goes on in the background, and renewals use the store's meanwhile.
+    /// Returns the connection for renewals, if they need one and it is healthy. It never waits: renewals use the
+    /// store's connection while this one has an overdue reply, or is being opened in the background.
     fn own_connection(&self, need: Need) -> Option<Connection> {
         if !self.needs_own.load(Ordering::Relaxed) {
             return None;

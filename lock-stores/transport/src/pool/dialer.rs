@@ -43,6 +43,12 @@ pub trait Connect: fmt::Debug + Send + Sync + 'static {
 
     fn latency(&self) -> &Latency;
 
+    /// Whether requests can take another pool's connection instead. A suspect connection is then replaced only once it
+    /// is given up, because no request waits for the replacement, and a struggling server would have to serve it too.
+    fn is_spare(&self) -> bool {
+        false
+    }
+
     /// Connects, without a timeout of its own. Restarts `timer` after each reply, so that every round trip gets a whole
     /// timeout, however many the handshake has.
     fn connect(&self, timer: &ReplyTimer) -> impl Future<Output = Outcome<Self>> + Send;
@@ -180,6 +186,9 @@ impl<C: Connect> Dialer<C> {
     /// Joins the attempt in progress, or starts one. A renewal passes its `retry_after`, and joins no attempt that is
     /// older: that may have begun in an outage, and hang until the lease has expired, although the server is back.
     async fn replace(self: &Arc<Self>, retry_after: Option<Duration>) -> Outcome<C> {
+        if let Some(suspect) = self.suspect().filter(|_| self.connector.is_spare()) {
+            suspect.leaves(Health::Suspect).await;
+        }
         let (began, last_attempt) = (now(), *lock(&self.last_attempt));
         if last_attempt.zip(retry_after).is_some_and(|(since, limit)| began - since > limit) {
             self.attempts.detach();
