@@ -53,8 +53,8 @@ impl Renewer {
         }
     }
 
-    /// Returns the connection for renewals, if they need one and it is healthy. It never waits: renewals use the
-    /// store's connection while this one has an overdue reply, or is being opened in the background.
+    /// Returns the connection for renewals, if they need one and it is healthy. It never waits: if the connection has
+    /// to be opened, that goes on in the background, and renewals use the store's meanwhile.
     fn own_connection(&self, need: Need) -> Option<Connection> {
         if !self.needs_own.load(Ordering::Relaxed) {
             return None;

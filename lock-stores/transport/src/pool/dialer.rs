@@ -43,8 +43,8 @@ pub trait Connect: fmt::Debug + Send + Sync + 'static {
 
     fn latency(&self) -> &Latency;
 
-    /// Whether requests can take another pool's connection instead. A suspect connection is then replaced only once it
-    /// is given up, because no request waits for the replacement, and a struggling server would have to serve it too.
+    /// Whether callers fall back to another pool while this one connects. No attempt then starts alongside an overdue
+    /// one, because it would save them no time, and add to the load of a slow server.
     fn is_spare(&self) -> bool {
         false
     }
@@ -98,6 +98,12 @@ struct Overdue {
     /// Why the last overdue attempt failed. Its callers had gone by then, so this is appended to later timeouts.
     /// Otherwise, a slow server that rejects the login would only ever be reported as silent.
     cause: String,
+}
+
+impl Overdue {
+    fn is_running(&self) -> bool {
+        self.task.as_ref().is_some_and(|task| !task.is_finished())
+    }
 }
 
 impl<C: Connect> Dialer<C> {
@@ -186,9 +192,6 @@ impl<C: Connect> Dialer<C> {
     /// Joins the attempt in progress, or starts one. A renewal passes its `retry_after`, and joins no attempt that is
     /// older: that may have begun in an outage, and hang until the lease has expired, although the server is back.
     async fn replace(self: &Arc<Self>, retry_after: Option<Duration>) -> Outcome<C> {
-        if let Some(suspect) = self.suspect().filter(|_| self.connector.is_spare()) {
-            suspect.leaves(Health::Suspect).await;
-        }
         let (began, last_attempt) = (now(), *lock(&self.last_attempt));
         if last_attempt.zip(retry_after).is_some_and(|(since, limit)| began - since > limit) {
             self.attempts.detach();
@@ -225,6 +228,9 @@ impl<C: Connect> Dialer<C> {
         retry_after: Option<Duration>,
     ) -> Result<(), StoreError> {
         sleep_until(start.into()).await;
+        if self.connector.is_spare() && lock(&self.overdue).is_running() {
+            return Err(StoreError::no_connection());
+        }
         let timer = Arc::new(ReplyTimer::new(self.connector.latency()));
         let mut opening = self.open(Arc::clone(&timer), retry_after);
         tokio::select! {
@@ -340,7 +346,7 @@ impl<C: Connect> Dialer<C> {
             }
         };
         let mut overdue = lock(&self.overdue);
-        if overdue.task.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
+        if !overdue.is_running() {
             overdue.task = Some(AbortOnDropHandle::new(tokio::spawn(go_on)));
         }
     }
@@ -367,6 +373,67 @@ async fn supervise<C: Connect>(dialer: Weak<Dialer<C>>, progress: Arc<Progress>)
             }
             failures += 1;
             let _ = timeout_at(next.into(), progress.leaves(Health::Suspect)).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use super::*;
+    use crate::latency::Limits;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// A server that never finishes a handshake.
+    #[derive(Debug)]
+    struct Silent {
+        latency: Latency,
+        is_spare: bool,
+        attempts: AtomicU32,
+    }
+
+    impl Connect for Silent {
+        type Connection = Arc<Progress>;
+
+        fn latency(&self) -> &Latency {
+            &self.latency
+        }
+
+        fn is_spare(&self) -> bool {
+            self.is_spare
+        }
+
+        async fn connect(&self, _: &ReplyTimer) -> Outcome<Self> {
+            self.attempts.fetch_add(1, Ordering::Relaxed);
+            pending().await
+        }
+
+        fn progress(connection: &Arc<Progress>) -> &Arc<Progress> {
+            connection
+        }
+
+        fn is_usable(_: &Arc<Progress>) -> bool {
+            true
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn makes_one_attempt_at_a_time_for_a_spare_pool() {
+        for (is_spare, while_overdue) in [(false, 3), (true, 1)] {
+            let latency = Latency::new("server", Limits::new(SECOND, SECOND * 10));
+            let server = Arc::new(Silent { latency, is_spare, attempts: AtomicU32::new(0) });
+            let dialer = Arc::new(Dialer::new(Arc::clone(&server)));
+
+            for _ in 0..3 {
+                dialer.connection().await.unwrap_err();
+            }
+            assert_eq!(server.attempts.load(Ordering::Relaxed), while_overdue);
+
+            sleep(SECOND * 10).await; // the limit for connecting ends the overdue attempt
+            dialer.connection().await.unwrap_err();
+            assert_eq!(server.attempts.load(Ordering::Relaxed), while_overdue + 1);
         }
     }
 }

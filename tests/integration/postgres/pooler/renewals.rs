@@ -129,24 +129,6 @@ async fn opens_a_connection_for_renewals_in_a_quiet_pool() {
     wait_until("renewals have their connection", async || proxy.connections() == 3).await;
 }
 
-/// In a busy pool, replies are often overdue, and each replacement would queue for a backend too.
-#[tokio::test]
-async fn renews_without_replacing_its_overdue_connection() {
-    let server = Postgres::start().await;
-    let pooler = PgBouncer::start(&server).await;
-    let proxy = Proxy::start(pooler.addr());
-    let locks = connect(url_through(&proxy)).await;
-    let held = locks.lock("k").ttl(RENEWED_TTL).await.unwrap();
-    change_backends(&pooler, &proxy).await;
-    next_renewal(&held.lease()).await;
-
-    proxy.lose_reply_to("lock_runtime.renew_");
-    proxy.until_sent("lock_runtime.renew_").await;
-    outlast_ttl(&held).await;
-
-    assert_eq!(proxy.connections(), 3);
-}
-
 /// The second server stands for a promoted standby that lacks the lock.
 #[tokio::test]
 async fn reports_a_loss_soon_after_the_pooler_dies_silently() {
