@@ -11,7 +11,8 @@ fn start_check(url: &str) -> Child {
     let line = env::var("OTHER_LOCKCTL").expect("`.ci/systems` sets it");
     let words: Vec<_> = line.split(' ').collect();
     let mut command = Command::new(words[0]);
-    Child::spawn(command.args(&words[1..]).args(["check", "--timeout", "3s", "--url", url]))
+    command.args(&words[1..]).args(["check", "--prefix", "", "--timeout", "3s", "--url", url]);
+    Child::spawn(&mut command)
 }
 
 async fn assert_passes(check: &Child) {
@@ -37,7 +38,7 @@ async fn passes_alone_and_with_a_rival(url: &str) {
         eventually("the check renews a lock", PATIENCE * 3, async || {
             let held = locks.list("lockctl-check:").await.unwrap();
             key =
-                held.into_iter().map(|(key, _)| key).find(|key| key.as_str().ends_with(":renewal"));
+                held.into_iter().map(|(key, _)| key).find(|key| key.as_str().contains(":renewal:"));
             key.is_some()
         })
         .await;
