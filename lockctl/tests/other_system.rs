@@ -12,7 +12,7 @@ fn start_check(url: &str) -> Child {
     let words: Vec<_> = line.split(' ').collect();
     let mut command = Command::new(words[0]);
     command.args(&words[1..]).args(["check", "--prefix", "", "--timeout", "3s", "--url", url]);
-    Child::spawn(&mut command)
+    Child::spawn(&command)
 }
 
 async fn assert_passes(check: &Child) {
