@@ -37,7 +37,7 @@ pub fn escaping(texts: &[&str], values: &[(&str, &str)]) {
     }
 }
 
-/// Returns the key of a list of values, unless one of them is invalid, which must have a reason.
+/// Returns the key of a list of values, unless a value or the key is invalid, which must have a reason.
 fn check(parts: &[Part], values: &[&str]) -> Option<String> {
     let key = key(parts, values);
     if let Some(bad) = values.iter().position(|value| !(1..=512).contains(&value.len())) {
@@ -45,13 +45,19 @@ fn check(parts: &[Part], values: &[&str]) -> Option<String> {
         assert!(error.contains(&format!("`<p{bad}>` is ")), "{error}");
         return None;
     }
-    let key = key.expect("the values are valid").to_string();
     let mut values_left = values.iter();
     let pieces = parts.iter().map(|part| match part {
         Part::Text(text) => text.clone(),
         Part::Value(_) => escaped(values_left.next().expect("a value for each placeholder")),
     });
-    assert_eq!(pieces.collect::<String>(), key);
+    let expected: String = pieces.collect();
+    if expected.len() > 8_192 {
+        let error = key.expect_err("the key is too long");
+        assert!(error.contains(&format!("it has {} bytes", expected.len())), "{error}");
+        return None;
+    }
+    let key = key.expect("the values are valid").to_string();
+    assert_eq!(expected, key);
     assert_eq!(decoded(parts, &key), values, "the values of {key:?}");
     Some(key)
 }
