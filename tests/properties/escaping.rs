@@ -40,20 +40,24 @@ pub fn escaping(texts: &[&str], values: &[(&str, &str)]) {
 /// Returns the key of a list of values, unless a value or the key is invalid, which must have a reason.
 fn check(parts: &[Part], values: &[&str]) -> Option<String> {
     let key = key(parts, values);
-    if let Some(bad) = values.iter().position(|value| !(1..=512).contains(&value.len())) {
-        let error = key.expect_err("a value is empty or too long");
-        assert!(error.contains(&format!("`<p{bad}>` is ")), "{error}");
-        return None;
-    }
+    let is_valid = |value: &str| (1..=512).contains(&value.len());
     let mut values_left = values.iter();
     let pieces = parts.iter().map(|part| match part {
         Part::Text(text) => text.clone(),
-        Part::Value(_) => escaped(values_left.next().expect("a value for each placeholder")),
+        Part::Value(name) => {
+            let value = values_left.next().expect("a value for each placeholder");
+            if is_valid(value) { escaped(value) } else { format!("<{name}>") }
+        }
     });
     let expected: String = pieces.collect();
     if expected.len() > 8_192 {
         let error = key.expect_err("the key is too long");
         assert!(error.contains(&format!("it has {} bytes", expected.len())), "{error}");
+        return None;
+    }
+    if let Some(bad) = values.iter().position(|value| !is_valid(value)) {
+        let error = key.expect_err("a value is empty or too long");
+        assert!(error.contains(&format!("`<p{bad}>` is ")), "{error}");
         return None;
     }
     let key = key.expect("the values are valid").to_string();
