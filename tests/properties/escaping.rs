@@ -46,10 +46,12 @@ fn check(parts: &[Part], values: &[&str]) -> Option<String> {
         Part::Text(text) => text.clone(),
         Part::Value(name) => {
             let value = values_left.next().expect("a value for each placeholder");
+            // The key has the placeholder in place of an invalid value, and that counts towards its length.
             if is_valid(value) { escaped(value) } else { format!("<{name}>") }
         }
     });
     let expected: String = pieces.collect();
+    // The length comes first, because a key that is too long and also has an invalid value is refused for its length.
     if expected.len() > 8_192 {
         let error = key.expect_err("the key is too long");
         assert!(error.contains(&format!("it has {} bytes", expected.len())), "{error}");
