@@ -6,7 +6,7 @@ use lock_runtime::{LockGuard, LockManager, LossCause};
 use redis::AsyncTypedCommands as _;
 use tokio::runtime::Runtime;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::through_proxies;
 use crate::support::{
@@ -90,20 +90,21 @@ async fn loses_a_lock_if_a_server_dies_before_the_refill() {
     assert_eq!(woken_within(PATIENCE, guard.lost()).await, LossCause::Expired);
 }
 
-/// The servers forget all locks, and each may vote again a second after the ttl.
+/// The servers forget all locks. Without a refill, the second restart would leave the lock with one vote.
 #[tokio::test]
 async fn keeps_locks_over_a_rolling_restart_without_persistence() {
     let mut group = Group::start_with((0..3).map(|_| Server::builder())).await;
     let locks = connect(group.url()).await;
     let guards = [locks.lock("k").ttl(RENEWED_TTL).wait(PATIENCE).await.unwrap()];
-    next_renewal(&guards[0].lease()).await;
     group.wait_until_held_on("k", 3).await;
     for server in &mut group.servers {
-        // This is right after a renewal, so the server may vote again at the third one from now.
         server.restart().await;
-        assert_renewed(&guards).await;
         let mut redis = server.connection().await;
         wait_until("the vote is refilled", async || redis.exists("k").await.unwrap()).await;
+        // The manual's pause between two restarts. Until it is over, this server may not confirm a renewal, and the
+        // next restart would leave no majority that may.
+        sleep(RENEWED_TTL + ms(2_000)).await;
+        assert_renewed(&guards).await;
     }
 }
 

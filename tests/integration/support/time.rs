@@ -20,7 +20,8 @@ pub(crate) const LONG_TTL: Duration = Duration::from_secs(100);
 /// A ttl, a wait or a timeout that is not the subject of the test, or a limit that only guards against a hang.
 pub(crate) const LONG: Duration = Duration::from_secs(60);
 
-/// The ttl of a lock whose renewal a test awaits. That is due after 2.4 to 2.6 seconds, and the lease ends after 3.8.
+/// The ttl of a lock whose renewal a test awaits. A routine renewal comes about every second, the backstop is due after
+/// 2.4 to 2.6 seconds, and the lease ends after 3.8.
 /// With a shorter ttl, a process that stalls for a second could lose the lock.
 pub(crate) const RENEWED_TTL: Duration = Duration::from_secs(4);
 
