@@ -71,7 +71,7 @@ fn summary_page(results: &Results) -> Result<String> {
     paragraph(
         &mut text,
         "The factors depend on the machine, so repeat the measurements that matter to you. \
-         [Ten times the load](../../benches/README.md#ten-times-the-load) costs 2 to 17 times as much, \
+         [Ten times the load](../../benches/README.md#ten-times-the-load) costs up to 15 times as much, \
          depending on the feature and the store.",
     );
     paragraph(
