@@ -28,7 +28,7 @@ pub(crate) const ROWS: &[Row] = &[
     ("locks in `list --long`", 1_000, |it, n| listing(it, n, "list --json --long").boxed()),
     ("locks in the first round of `watch`", 1_000, |it, n| watch(it, n).boxed()),
     ("records in `records`", 1_000, |it, n| records(it, n).boxed()),
-    // On PostgreSQL, the queue shows only about 128 waiters of each manager.
+    // A manager puts at most 128 waiters into PostgreSQL's queue, so `inspect` would not show a larger number.
     ("waiters in `inspect --long`", 10, |it, n| waiters(it, n).boxed()),
     ("bytes in `inspect --value`", 20_000, |it, n| value(it, n).boxed()),
     ("holders in `release --force`", 100, |it, n| release(it, n).boxed()),

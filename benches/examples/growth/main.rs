@@ -5,7 +5,7 @@
 //! cargo run --release --manifest-path benches/Cargo.toml --example growth -- guard   # those with this word
 //! ```
 //!
-//! The tables go to standard output, and the cost of each round goes to standard error.
+//! The table goes to standard output, and the cost of each round goes to standard error.
 
 mod attribute;
 mod guard;
@@ -80,6 +80,7 @@ async fn run(server: DeploymentBuilder, load: Load, size: u32) -> Result<Cost> {
     let store = Store::connect(server.url()).await?;
     let locks = store.locks.clone();
     let cost = load(store, size).await;
+    // Leaders and held locks outlive their load, and would otherwise use the processor during the next one.
     locks.shutdown_within(SECOND * 30).await;
     cost
 }

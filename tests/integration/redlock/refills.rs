@@ -101,8 +101,8 @@ async fn keeps_locks_over_a_rolling_restart_without_persistence() {
         server.restart().await;
         let mut redis = server.connection().await;
         wait_until("the vote is refilled", async || redis.exists("k").await.unwrap()).await;
-        // The manual's pause between two restarts. Until it is over, this server may not confirm a renewal, and the
-        // next restart would leave no majority that may.
+        // The manual asks for this pause between two restarts. A server that has just restarted cannot confirm
+        // renewals, so restarting the next one sooner would leave only one of three that can, and lose the lock.
         sleep(RENEWED_TTL + ms(2_000)).await;
         assert_renewed(&guards).await;
     }
