@@ -71,7 +71,7 @@ async fn sends_nothing_for_a_hit() {
     let (redis, services) = (Server::start().await, Services::default());
     let locks = LockManager::builder().key_prefix("lock:").connect(redis.url()).await.unwrap();
     let instances = [(); 2].map(|()| Prices::new(locks.clone(), services.clone(), YEAR));
-    let log = redis.log();
+    let log = redis.log().without_renewals();
     let requests = async || {
         log.settle().await;
         log.count(|entry| entry.args.iter().any(|it| it.contains("price:v1:7")))

@@ -24,7 +24,7 @@ async fn finish(locks: &LockManager, key: &str, result: &str) {
 #[tokio::test]
 async fn first_call_takes_five_requests_and_a_duplicate_one() {
     let (server, locks, mut redis) = setup().await;
-    let log = server.log();
+    let log = server.log().without_renewals();
     finish(&locks, "warm", "").await; // the server learns the scripts
 
     let guard = locks.lock("k").once(KEEP).fenced().await.unwrap();

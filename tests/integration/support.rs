@@ -19,7 +19,7 @@ pub(crate) use commands::{
     words,
 };
 pub(crate) use group::Group;
-pub(crate) use harness::PATIENCE;
+pub(crate) use harness::{LONG_TTL, PATIENCE, wait_until_watched};
 pub(crate) use hot_key::assert_polling_waiter_is_served;
 pub(crate) use keys::{
     FENCE_KEY, FENCES, LIMITS, MEMBERS, QUEUE, WAITING, add_dead_waiters, count_keys,
@@ -35,9 +35,9 @@ pub(crate) use setup::{
 };
 pub(crate) use steps::{
     assert_expires, assert_fails, draw_fence, kill_clients, outlast_ttl, succeed_holder, take_turn,
-    wait_until, wait_until_watched,
+    wait_until,
 };
 pub(crate) use time::{
-    AT_ONCE, EXPIRING_TTL, LONG, LONG_TTL, RENEWED_TTL, SHORTLY, TIMEOUT, millis, ms, next_renewal,
+    AT_ONCE, EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, millis, ms, next_renewal,
     poll_once, woken_within,
 };

@@ -125,7 +125,8 @@ async fn leaves_no_node_of_a_call_dropped_while_the_server_stands_still() {
 
 #[tokio::test]
 async fn rejects_a_ttl_longer_than_any_session() {
-    let (_zookeeper, locks, _) = setup().await;
+    let zookeeper = ZooKeeper::start_with(1, "maxSessionTimeout=120000").await;
+    let locks = connect(zookeeper.url()).await;
     assert_fails(
         locks.lock("k").ttl(ms(300_000)).await,
         "last 120s at most; raise its `maxSessionTimeout`",

@@ -21,6 +21,7 @@ pub struct CommandLog {
     own_address: String,
     journal: Journal<Entry>,
     markers: AtomicUsize,
+    has_renewals: bool,
 }
 
 impl CommandLog {
@@ -41,14 +42,28 @@ impl CommandLog {
             stream,
             journal,
             markers: AtomicUsize::new(0),
+            has_renewals: true,
         }
+    }
+
+    /// Leaves the renewals, and the commands that their scripts run, out of all lists and counts. Their number depends on
+    /// how long the test has taken.
+    #[must_use]
+    pub fn without_renewals(mut self) -> Self {
+        self.has_renewals = false;
+        self
     }
 
     /// Returns all recorded commands so far.
     #[must_use]
     pub fn entries(&self) -> Vec<Entry> {
         let mut entries = self.journal.items();
-        entries.retain(|entry| entry.source != self.own_address);
+        let mut is_in_renewal = false;
+        entries.retain(|entry| {
+            // The commands of a script follow it directly.
+            is_in_renewal = if entry.from_script() { is_in_renewal } else { entry.is_renewal() };
+            entry.source != self.own_address && (self.has_renewals || !is_in_renewal)
+        });
         entries
     }
 

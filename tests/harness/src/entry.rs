@@ -40,6 +40,24 @@ impl Entry {
         self.args.iter().skip(1).any(|arg| arg == text)
     }
 
+    /// Returns whether a client runs a script that renews locks. Such a script gets a token and a ttl for each lock, and
+    /// no key of a fence counter.
+    #[must_use]
+    pub fn is_renewal(&self) -> bool {
+        let is_script = self.is("EVAL") || self.is("EVALSHA");
+        let count = self.args.get(2).filter(|_| is_script).and_then(|count| count.parse().ok());
+        let Some((keys, args)) = count.and_then(|count| self.args[3..].split_at_checked(count))
+        else {
+            return false;
+        };
+        let is_number = |text: &String| text.parse::<u64>().is_ok();
+        let is_lease =
+            |pair: &[String]| matches!(pair, [token, ttl] if !is_number(token) && is_number(ttl));
+        !args.is_empty()
+            && args.chunks(2).all(is_lease)
+            && !keys.iter().any(|key| key.starts_with("lock-runtime:fence:"))
+    }
+
     /// Parses `+1700000000.000042 [0 127.0.0.1:50000] "set" "k" "v"`; other replies are `None`.
     pub(crate) fn parse(line: &str) -> Option<Self> {
         let (at, rest) = line.strip_prefix('+')?.split_once(" [")?;

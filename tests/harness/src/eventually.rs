@@ -4,10 +4,6 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-/// A limit that only guards against a hang. It is shorter than the default ttl, so that the expiry of a lock does not
-/// pass for its release.
-pub const PATIENCE: Duration = Duration::from_secs(20);
-
 /// Most conditions connect to a server, which costs time on a busy machine, above all with TLS.
 const LONGEST_DELAY: Duration = Duration::from_millis(32);
 

@@ -23,6 +23,7 @@
 //! - [`free_address()`] returns an address for another program to listen on.
 //! - [`in_own_process()`] keeps a test apart from the others of its program.
 //! - [`eventually()`] polls a condition.
+//! - [`LONG_TTL`] and [`wait_until_watched()`] keep a manager's background work out of a test.
 //! - [`without_runtime()`] runs a future outside Tokio.
 //!
 //! Nothing here runs on the runtime of the test, so a test may block, drop or pause its runtime.
@@ -56,6 +57,7 @@ mod sentinels;
 mod server;
 mod sockets;
 mod spawn;
+mod time;
 mod twemproxy;
 mod url;
 mod zookeeper;
@@ -70,7 +72,7 @@ pub use deployment::{Deployment, DeploymentBuilder, Layout};
 pub use disk::Disk;
 pub use entry::Entry;
 pub use etcd::Etcd;
-pub use eventually::{PATIENCE, eventually};
+pub use eventually::eventually;
 pub use install::{npm, pip};
 pub use locking::{holding, locking, tick};
 pub use native::{c_library, c_program, resolver};
@@ -85,6 +87,7 @@ pub use proxy::{Mode, Proxy};
 pub use rustix::process::Signal;
 pub use sentinels::Sentinels;
 pub use server::{Server, ServerBuilder, run_on_all};
+pub use time::{LONG_TTL, PATIENCE, wait_until_watched};
 pub use twemproxy::Twemproxy;
 pub use url::redlock_url;
 pub use zookeeper::ZooKeeper;

@@ -56,7 +56,7 @@ pub async fn holding<T>(server: &Server, key: &str, call: impl Future<Output = T
 async fn watched<T>(server: &Server, key: &str, call: impl Future<Output = T>) -> (T, usize) {
     let mut redis = server.connection().await;
     assert!(!exists(&mut redis, key).await, "another test uses {key}");
-    let log = server.log();
+    let log = server.log().without_renewals();
     let looks = AtomicUsize::new(0);
     let watch = Arc::new(Watch { key: key.to_owned(), redis: redis.clone(), looks });
 

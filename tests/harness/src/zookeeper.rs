@@ -42,7 +42,7 @@ const JAVA_OPTIONS: [&str; 8] = [
     "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
 ];
 
-/// A running ensemble, whose sessions last from 400 ms to two minutes.
+/// A running ensemble, whose sessions last from 400 ms to 80 minutes, which allows [`LONG_TTL`](crate::LONG_TTL).
 ///
 /// Its servers do not wait for the disk, unless they are started with [`ZooKeeper::FSYNC`]. On a busy disk, one `fsync`
 /// can outlast the timeout of a request. A killed server loses no data even so, because the kernel has its writes.
@@ -110,7 +110,7 @@ impl ZooKeeper {
             fs::create_dir(&data).expect("the folder is writable");
             fs::write(data.join("myid"), number.to_string()).expect("the folder is writable");
             let settings = format!(
-                "tickTime=200\nmaxSessionTimeout=120000\ninitLimit=50\nsyncLimit=25\ndataDir={}\n\
+                "tickTime=200\nmaxSessionTimeout=4801000\ninitLimit=50\nsyncLimit=25\ndataDir={}\n\
                  clientPort={}\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\n\
                  4lw.commands.whitelist=srvr\nforceSync=no\n{}{settings}\n",
                 data.display(),

@@ -5,10 +5,7 @@ use lock_runtime::LockManager;
 use tracing::Level;
 
 use crate::postgres::{client, count};
-use crate::support::{Capture, Event, SHORTLY, ms, unprefixed};
-
-/// Long enough that no renewal is due during a test.
-const TTL: std::time::Duration = ms(600_000);
+use crate::support::{Capture, Event, LONG_TTL, SHORTLY, ms, unprefixed};
 
 async fn connect(url: &str) -> LockManager {
     unprefixed().timeout(SHORTLY).connect(url).await.unwrap()
@@ -26,7 +23,7 @@ async fn warning(capture: &Capture, message: &str) -> Event {
 async fn warns_of_a_redis_that_fails_between_two_renewals() {
     let Some(capture) = Capture::in_own_process().await else { return };
     let server = Server::start().await;
-    let _held = connect(&server.url()).await.lock("k").ttl(TTL).await.unwrap();
+    let _held = connect(&server.url()).await.lock("k").ttl(LONG_TTL).await.unwrap();
     server.kill();
     let event = warning(&capture, "the probe of the store has failed").await;
     assert!(event.fields["store"].contains(&server.addr().to_string()), "{event:?}");
@@ -36,7 +33,7 @@ async fn warns_of_a_redis_that_fails_between_two_renewals() {
 async fn warns_of_a_slot_map_that_cannot_be_refreshed() {
     let Some(capture) = Capture::in_own_process().await else { return };
     let cluster = Cluster::start().await;
-    let _held = connect(&cluster.url()).await.lock("k").ttl(TTL).await.unwrap();
+    let _held = connect(&cluster.url()).await.lock("k").ttl(LONG_TTL).await.unwrap();
     let owner = cluster.owner("k").await;
     for node in cluster.nodes() {
         run(&mut node.connection().await, "ACL SETUSER default -cluster|slots").await;
@@ -70,7 +67,7 @@ async fn warns_of_each_task_that_cannot_reach_postgres() {
     let observer = client(&server.url()).await;
     let proxy = Proxy::start(server.addr());
     let locks = connect(&format!("postgres://postgres@{}/postgres", proxy.addr())).await;
-    let _held = locks.lock("k").ttl(TTL).await.unwrap();
+    let _held = locks.lock("k").ttl(LONG_TTL).await.unwrap();
     tokio::spawn(locks.lock("k").wait_forever().into_future());
     eventually("the manager listens", SHORTLY, async || count(&observer, LISTENERS).await == 1)
         .await;
@@ -92,7 +89,7 @@ async fn warns_of_each_task_that_cannot_reach_postgres() {
 async fn warns_of_expired_rows_that_cannot_be_deleted() {
     let Some(capture) = Capture::in_own_process().await else { return };
     let server = Postgres::start().await;
-    let _held = connect(&server.url()).await.lock("k").ttl(TTL).await.unwrap();
+    let _held = connect(&server.url()).await.lock("k").ttl(LONG_TTL).await.unwrap();
     let rename = "ALTER FUNCTION lock_runtime.sweep(text) RENAME TO gone";
     client(&server.url()).await.batch_execute(rename).await.unwrap();
     let event = warning(&capture, "expired rows were not deleted").await;

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use crate::support::{Capture, LONG, LONG_TTL, PATIENCE, connect, wait_until};
 
 /// The holder's connection breaks too, but its runtime cannot notice that. A probe that borrowed this connection would
-/// wait there for 30 timeouts. The first renewal is due after a minute.
+/// wait there for 30 timeouts.
 async fn reports_a_loss_to_a_blocked_runtime(layout: Layout) {
     let Some(capture) = Capture::in_own_process().await else { return };
     let mut servers = Deployment::quick(layout).proxied();

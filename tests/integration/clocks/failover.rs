@@ -6,9 +6,7 @@ use harness::{Clock, Sentinels, ServerBuilder};
 use redis::AsyncTypedCommands as _;
 use tokio::time::timeout;
 
-use crate::support::{
-    FENCE_KEY, LONG_TTL, PATIENCE, draw_fence, ms, patient, pttl, unprefixed, wait_until,
-};
+use crate::support::{FENCE_KEY, PATIENCE, draw_fence, ms, patient, pttl, unprefixed, wait_until};
 
 /// Starts a master with the right time, and two replicas whose clocks are this many seconds ahead.
 async fn start(ahead: i64) -> (Sentinels, [Clock; 2]) {
@@ -37,7 +35,7 @@ async fn loses_a_lease_early_when_the_next_clock_is_ahead() {
     let (sentinels, _clocks) = start(120).await;
     let locks = patient().replicas(2).connect(sentinels.url()).await.unwrap();
     let other = unprefixed().connect(sentinels.url()).await.unwrap();
-    let older = locks.lock("k").fenced().ttl(LONG_TTL).renew(false).await.unwrap();
+    let older = locks.lock("k").fenced().ttl(ms(100_000)).renew(false).await.unwrap();
     let renewed = locks.lock("renewed").ttl(ms(15_000)).await.unwrap();
     assert!(other.lock("k").fenced().await.unwrap_err().is_busy());
     fail_over(&sentinels).await;

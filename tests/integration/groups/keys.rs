@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::{enqueue, members, reader};
 use crate::support::{
     LONG_TTL, MEMBERS, PATIENCE, RENEWED_TTL, assert_fails, connect_restricted, count_keys,
-    kill_clients, ms, next_renewal, permissions, pttl, setup, wait_until_watched,
+    kill_clients, ms, next_renewal, permissions, pttl, setup,
 };
 
 #[tokio::test]
@@ -127,7 +127,6 @@ async fn renews_members_together_with_plain_holders() {
     for (key, permits) in [("a", 2), ("b", 1), ("c", 1), ("d", 2)] {
         guards.push(locks.lock(key).ttl(LONG_TTL).permits(permits).await.unwrap());
     }
-    wait_until_watched(&server).await;
     run(&mut redis, "DEL a c").await;
     // A new connection renews all leases at once.
     kill_clients(&mut server.connection().await).await;

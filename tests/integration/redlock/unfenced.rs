@@ -10,7 +10,7 @@ async fn takes_one_request_and_no_counter() {
     let (locks, others) = (group.connect().await, group.connect().await);
     // With the third server dead, each grant needs both of the others.
     group.servers[2].kill();
-    let log = group.servers[0].log();
+    let log = group.servers[0].log().without_renewals();
 
     let guard = locks.lock("k").ttl(SHORTLY * 6).await.unwrap();
 

@@ -25,8 +25,8 @@ async fn sets_one_token_with_expiry_on_all_servers() {
     tokens.dedup();
     assert_eq!(tokens.len(), 1, "{tokens:?}");
     for redis in &mut group.redis {
-        let left = pttl(redis, "k").await;
-        assert!((80_000..=100_000).contains(&left), "{left}");
+        let left = ms(pttl(redis, "k").await.try_into().unwrap());
+        assert!(left <= LONG_TTL && left + PATIENCE > LONG_TTL, "{left:?}");
     }
     assert!(locks.lock("k").fenced().await.unwrap_err().is_busy());
     guard.release().await.unwrap();

@@ -123,16 +123,17 @@ async fn sends_no_wait_for_each_dropped_call() {
 async fn keep_leases(leases: u64) {
     let (master, _distant, _replica) = start_distant(ms(150)).await;
     let locks = patient().replicas(1).connect(master.url()).await.unwrap();
-    let take = async |n: u64| locks.lock(format!("k{n}")).ttl(ms(6_000 + n)).await.unwrap();
+    let take = async |n: u64| locks.lock(format!("k{n}")).ttl(ms(6_000 + n % 400)).await.unwrap();
     let guards = join_all((0..leases).map(take)).await;
     sleep(ms(7_000)).await;
     assert_eq!(guards.iter().filter(|guard| guard.is_lost()).count(), 0);
 }
 
-/// These are 13 batches of 32 renewals. One round trip after another would take twice as long as a renewal may.
+/// Up to 300 get a routine renewal before their backstop. The others are 13 batches of 32 renewals, and one round trip after
+/// another would take twice as long as a renewal may.
 #[tokio::test]
 async fn keeps_many_leases_with_a_distant_replica() {
-    keep_leases(400).await;
+    keep_leases(700).await;
 }
 
 #[tokio::test]

@@ -119,7 +119,7 @@ async fn waits_for_a_server_whose_connection_was_replaced() {
     let url = redlock_url([servers[0].addr(), proxies[0].addr(), proxies[1].addr()]);
     let logs: Vec<_> = servers.iter().map(Server::log).collect();
     let locks = unprefixed().connect(url).await.unwrap();
-    let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
+    let guard = locks.lock("k").ttl(ms(100_000)).await.unwrap(); // renewed every three seconds
     for log in &logs {
         log.wait_for(|entry| entry.is("PEXPIRE") && entry.has("k"), PATIENCE).await;
     }

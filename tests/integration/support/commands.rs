@@ -53,11 +53,7 @@ pub(crate) fn is_release(entry: &Entry, key: &str) -> bool {
 
 /// Returns whether a client renews a lock for `ttl` milliseconds.
 pub(crate) fn is_renewal(entry: &Entry, ttl: &str) -> bool {
-    script(entry).is_some_and(|(keys, args)| {
-        args.len() == 2 * keys.len()
-            && !keys.iter().any(|key| key.starts_with(FENCES))
-            && args[1] == ttl
-    })
+    entry.is_renewal() && script(entry).is_some_and(|(_, args)| args[1] == ttl)
 }
 
 /// Returns whether `key` is granted, or a client tries to take it.

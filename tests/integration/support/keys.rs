@@ -3,7 +3,7 @@
 use std::mem;
 use std::time::Duration;
 
-use harness::{eventually, run};
+use harness::{LONG_TTL, eventually, run};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncTypedCommands as _, Script};
 
@@ -49,13 +49,14 @@ pub(crate) async fn wait_until_renewed(redis: &mut MultiplexedConnection, key: &
 /// The remaining life of a key after [`shorten`], in milliseconds.
 const SHORTENED: i64 = 30_000;
 
-/// Shortens the life of the key of a lock with a longer ttl, so that its next renewal shows at once.
+/// Shortens the life of the key of a lock with [`LONG_TTL`], so that its next renewal shows at once.
 pub(crate) async fn shorten(redis: &mut MultiplexedConnection, key: &str) {
-    assert!(pttl(redis, key).await > SHORTENED * 3 / 2);
+    let left = pttl(redis, key).await.try_into().unwrap_or(0);
+    assert!(left > millis(LONG_TTL / 2), "with a shorter ttl, a routine renewal would show too");
     run(redis, &format!("PEXPIRE {key} {SHORTENED}")).await;
 }
 
-/// Waits until a lock with a shortened key is renewed, long before that is due.
+/// Waits until a lock with a shortened key is renewed. With [`LONG_TTL`], that shows the store's alarm.
 pub(crate) async fn wait_until_renewed_early(redis: &mut MultiplexedConnection, key: &str) {
     let is_renewed = async || pttl(redis, key).await > SHORTENED;
     eventually("the lock is renewed early", SHORTLY, is_renewed).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use harness::{Proxy, Server, run};
+use harness::{Proxy, Server, run, wait_until_watched};
 use lock_runtime::store::StoreError;
 use lock_runtime::{Builder, LockError, LockGuard, LockManager};
 use redis::aio::MultiplexedConnection;
@@ -10,11 +10,13 @@ use tokio::time::timeout;
 
 use super::ms;
 
-/// Starts a server and returns it with a manager that has used it and a connection to inspect it.
+/// Starts a server and returns it with a manager and a connection to inspect it. The manager has used the server, and
+/// sends nothing more until the test calls it.
 pub(crate) async fn setup() -> (Server, LockManager, MultiplexedConnection) {
     let server = Server::start().await;
     let locks = unprefixed().connect(server.url()).await.unwrap();
     warm_up(&locks).await;
+    wait_until_watched(&server).await;
     let redis = server.connection().await;
     (server, locks, redis)
 }
@@ -26,6 +28,7 @@ pub(crate) async fn setup_with_proxy(
     let server = Server::start().await;
     let (proxy, redis) = (Proxy::start(server.addr()), server.connection().await);
     let locks = connect_with_timeout(&proxy.url(), timeout).await;
+    wait_until_watched(&server).await;
     (server, proxy, locks, redis)
 }
 

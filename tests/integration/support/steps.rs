@@ -3,29 +3,15 @@
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
-use harness::{Server, eventually};
+use harness::eventually;
 use lock_runtime::{Fence, LockError, LockGuard, LockRequest, LossCause};
 use redis::aio::MultiplexedConnection;
 use tokio::time::{sleep, timeout};
 
-use super::{PATIENCE, RENEWED_TTL, clients};
+use super::{PATIENCE, RENEWED_TTL};
 
 pub(crate) async fn wait_until(what: &str, condition: impl AsyncFnMut() -> bool) {
     eventually(what, PATIENCE, condition).await;
-}
-
-/// Waits until the watchdog of the only manager has connected. Only a later loss of that connection makes it renew all
-/// leases at once. The manager must have no waiters: their connection stays subscribed, and this function would mistake
-/// that for an unfinished handshake.
-pub(crate) async fn wait_until_watched(server: &Server) {
-    let mut redis = server.connection().await;
-    wait_until("the watchdog has connected", async || {
-        let mut own = clients(&mut redis).await;
-        // A connection that is still subscribed has not finished its handshake.
-        own.retain(|client| client.contains("lock-runtime") && client.contains(" sub=0 "));
-        own.len() >= 2
-    })
-    .await;
 }
 
 /// Closes all client connections except the one passed in. Replicas stay connected.

@@ -14,10 +14,8 @@ pub(crate) const SHORTLY: Duration = Duration::from_secs(5);
 /// The limit for what should happen at once, on a busy machine. It shows nothing about a lease that is shorter.
 pub(crate) const AT_ONCE: Duration = Duration::from_secs(3);
 
-/// A ttl that is not renewed during a test.
-pub(crate) const LONG_TTL: Duration = Duration::from_secs(100);
-
-/// A ttl, a wait or a timeout that is not the subject of the test, or a limit that only guards against a hang.
+/// A ttl, a wait or a timeout that is not the subject of the test, or a limit that only guards against a hang. A lock with
+/// this ttl is renewed every two seconds; one with [`LONG_TTL`](harness::LONG_TTL) is not.
 pub(crate) const LONG: Duration = Duration::from_secs(60);
 
 /// The ttl of a lock whose renewal a test awaits. A routine renewal comes about every second, the backstop is due after

@@ -62,7 +62,7 @@ async fn releases_locks_together_with_a_result_for_each() {
     for command in ["SET k7 other", "DEL k9", "LPUSH k9 job"] {
         run(&mut redis, command).await;
     }
-    let log = server.log();
+    let log = server.log().without_renewals();
     for (n, end) in join_all(guards.into_iter().map(LockGuard::release)).await.iter().enumerate() {
         assert!(
             matches!((n, end), (7 | 9, Err(LockError::Lost { .. })) | (..7 | 8 | 10.., Ok(()))),

@@ -28,10 +28,10 @@ async fn renew_together(leases: usize) {
     until(&owner, LEASES, 0).await;
 }
 
-/// A batch has 256 renewals.
+/// A batch has 256 renewals. Up to 600 leases get a routine renewal before their backstop is due.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn renews_many_leases_together() {
-    renew_together(300).await;
+    renew_together(900).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,8 +10,7 @@ use redis::aio::MultiplexedConnection;
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    LONG, RENEWED_TTL, SHORTLY, clients, connect_with_timeout, ms, occupy, pttl, setup, unprefixed,
-    wait_until_watched,
+    LONG, LONG_TTL, RENEWED_TTL, SHORTLY, connect_with_timeout, ms, occupy, pttl, setup, unprefixed,
 };
 
 /// Checks that the reply to a renewal reports the loss, and not the deadline of the lease.
@@ -65,11 +64,8 @@ async fn loses_locks_that_were_not_persisted_in_a_crash() {
 
 #[tokio::test]
 async fn reports_a_loss_at_once_when_the_server_is_back() {
-    let (mut server, locks, mut redis) = setup().await;
-    let guard = locks.lock("k").ttl(LONG).await.unwrap();
-    let both = "the connection for renewals is there, too";
-    eventually(both, SHORTLY, async || clients(&mut redis).await.len() == 2).await;
-    wait_until_watched(&server).await; // the second connection may not have finished its handshake yet
+    let (mut server, locks, _) = setup().await;
+    let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
     server.restart().await;
     assert_loss_is_reported(&guard).await;
 }

@@ -151,8 +151,7 @@ async fn keeps_a_lock_over_an_outage_shorter_than_its_lease() {
         let mut setup = Setup::new().await;
         let guard = setup.locks.lock("k").ttl(ms(8_000)).await.unwrap();
         let token = setup.server.connection().await.get("k").await.unwrap();
-        // The renewal is due when 2.8 to 2.3 seconds are left. It fails, and a later one succeeds.
-        sleep(guard.remaining().saturating_sub(ms(3_500))).await;
+        // The backstop is due when 2.8 to 2.3 seconds are left. It fails, and a later renewal succeeds.
         setup.start_outage(way);
         sleep(guard.remaining().saturating_sub(ms(2_200))).await;
         setup.end_outage(way).await;

@@ -12,7 +12,6 @@ use crate::support::{
     wait_until_absent, words,
 };
 
-/// The next renewal is scheduled from the instant before the last one was sent, not from its reply.
 #[tokio::test]
 async fn meets_deadlines_when_replies_take_a_fifth_of_the_ttl() {
     let (server, proxy, locks, _) = setup_with_proxy(LONG).await;
@@ -57,14 +56,13 @@ async fn keeps_a_slow_connection() {
 
 /// Each round trip takes two fifths of the validity of the lease.
 #[tokio::test]
-async fn renews_early_when_replies_take_long() {
+async fn keeps_a_lock_when_replies_take_long() {
     let (_server, proxy, locks, _) = setup_with_proxy(LONG).await;
     let warm = locks.lock("warm").ttl(RENEWED_TTL).await.unwrap();
     next_renewal(&warm.lease()).await; // the connection for renewals is open
     warm.release().await.unwrap();
     proxy.to_client(Mode::Delay(ms(2_200)));
     let guard = locks.lock("k").ttl(ms(6_000)).await.unwrap();
-    // The first renewal goes by the round trip of the grant, and the second one by that of the first.
     next_renewal(&guard.lease()).await;
     next_renewal(&guard.lease()).await;
     proxy.to_client(Mode::Pass);

@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
 use crate::support::{
-    EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, TIMEOUT, clients, ms, next_renewal, setup,
+    EXPIRING_TTL, LONG, LONG_TTL, RENEWED_TTL, SHORTLY, TIMEOUT, clients, ms, next_renewal, setup,
     setup_with_proxy, unprefixed, wait_until_watched,
 };
 
@@ -36,11 +36,8 @@ async fn stops_a_holder_after_a_restart_with_resp2() {
     let mut server = Server::start().await;
     for endpoint in with_resp2(&server) {
         let locks = unprefixed().connect(endpoint).await.unwrap();
-        let guard = locks.lock("k").ttl(LONG).await.unwrap();
-        let mut redis = server.connection().await;
-        let both = async || clients(&mut redis).await.len() == 2;
-        eventually("the connection for renewals is there, too", SHORTLY, both).await;
-        wait_until_watched(&server).await; // the second connection may not have finished its handshake yet
+        let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
+        wait_until_watched(&server).await;
         server.restart().await;
         assert_eq!(timeout(SHORTLY, guard.lost()).await, Ok(LossCause::Taken));
     }

@@ -95,12 +95,13 @@ async fn sends_no_renewal_after_the_release() {
     let log = server.log();
     // A stall can keep all leases of one wave from being renewed.
     for wave in 0..2 {
-        // The bodies end at about the time of the renewal, which is due after 2,368 to 2,631 ms.
+        // The bodies end at about the time of the backstop, which is due after 2,368 to 2,631 ms. That is so for 250 of
+        // them at least, because up to 200 get a routine renewal first.
         let call = async |id: u64| {
-            let body = async { sleep(ms(2_380 + id)).await };
+            let body = async { sleep(ms(2_380 + id % 250)).await };
             locked(&locks, &format!("released-key-{wave}-{id}"), RENEWED_TTL, body).await
         };
-        for end in join_all((0..250).map(call)).await {
+        for end in join_all((0..450).map(call)).await {
             end.unwrap();
         }
     }
@@ -118,8 +119,8 @@ async fn sends_no_renewal_after_the_release() {
             }
         }
     }
-    assert_eq!(released.len(), 500);
-    assert!(renewed >= 50, "{renewed} of 500 were renewed");
+    assert_eq!(released.len(), 900);
+    assert!(renewed >= 50, "{renewed} of 900 were renewed");
     assert_eq!(capture.containing("lost").len(), 0);
 }
 

@@ -36,7 +36,7 @@ async fn acquires_in_one_command() {
 #[tokio::test]
 async fn compares_the_token_before_the_delete() {
     let (server, locks, mut redis) = setup().await;
-    let log = server.log();
+    let log = server.log().without_renewals();
     locked(&locks, "k", LONG, async {}).await.unwrap();
     let guard = locks.lock("classic:foreign").ttl(ms(10_000)).await.unwrap();
     redis.set_ex("classic:foreign", "another holder", 60).await.unwrap();

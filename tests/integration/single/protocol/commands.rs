@@ -1,5 +1,7 @@
 //! Commands, scripts and replies.
 
+use std::collections::HashSet;
+
 use futures_util::future::join_all;
 use harness::{CommandLog, Entry, Server, run};
 use lock_runtime::{LockManager, LossCause};
@@ -8,8 +10,8 @@ use tokio::time::sleep;
 use tracing::Level;
 
 use crate::support::{
-    Capture, EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, clients, is_script, ms, plain_permissions,
-    setup, unprefixed, wait_for_waiters, warm_up,
+    Capture, EXPIRING_TTL, LONG, RENEWED_TTL, SHORTLY, is_script, ms, plain_permissions, setup,
+    unprefixed, wait_for_waiters, warm_up,
 };
 
 fn is_renewal(entry: &Entry) -> bool {
@@ -148,12 +150,11 @@ async fn behaves_the_same_with_resp2_and_resp3() {
         let locks = unprefixed().connect(format!("{}/{query}", server.url())).await.unwrap();
         round(&locks, "k", &log).await;
         assert!(!redis.exists("k").await.unwrap());
-        let clients = clients(&mut redis).await;
-        // Redis 7.0 does not list the protocol.
-        let speaks = |client: &String| client.contains(&format!("resp={version}"));
-        assert!(clients.iter().all(|c| speaks(c) || !c.contains("resp=")), "{clients:#?}");
-        let hello = log.count(|entry| entry.is("HELLO") && entry.args[1] == "3");
-        assert_eq!(hello > 0, version == "3", "{:#?}", log.entries());
+        // `CLIENT LIST` would show the protocol only from Redis 7.2 on. The callers have a connection, and the watchdog.
+        let mut hellos = log.entries();
+        hellos.retain(|entry| entry.is("HELLO") && entry.args[1] == "3");
+        let with_resp3: HashSet<_> = hellos.iter().map(|entry| &entry.source).collect();
+        assert_eq!(with_resp3.len(), if version == "3" { 2 } else { 0 }, "{:#?}", log.entries());
 
         let guard = locks.lock("k").fenced().await.unwrap();
         redis.set("k", "another holder's").await.unwrap();

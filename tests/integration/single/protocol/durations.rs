@@ -45,7 +45,7 @@ async fn ttls(log: &CommandLog, key: &str) -> Vec<String> {
 #[tokio::test]
 async fn sends_seconds_minutes_and_hours_in_milliseconds() {
     let (server, locks, _) = setup().await;
-    let log = server.log();
+    let log = server.log().without_renewals();
     for_30_s(&locks, "30s", async {}).await.unwrap();
     assert_eq!(ttls(&log, "30s").await, ["30000"]);
     for_90_s(&locks, "1m30s", async {}).await.unwrap();

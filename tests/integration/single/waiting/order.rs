@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
-use harness::eventually;
+use harness::{Entry, eventually};
 use lock_runtime::LockManager;
 use redis::AsyncTypedCommands as _;
 use redis::aio::MultiplexedConnection;
@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::{
     LONG, SHORTLY, count_keys, grants_in_order, hold_times, is_acquire, is_release, ms, occupy,
-    queued_words, setup, spawn_holder, wait_for_waiters, wait_until_watched,
+    queued_words, setup, spawn_holder, wait_for_waiters,
 };
 
 /// Waits for the lock `k` and releases it at once.
@@ -25,9 +25,7 @@ async fn turn(locks: LockManager) {
 async fn serves_waiters_of_one_process_in_order() {
     const WAITERS: usize = 16;
     let (server, locks, mut redis) = setup().await;
-    // The watchdog connects in the background, and its handshake publishes a trial message, which must not be counted.
-    wait_until_watched(&server).await;
-    let (log, began) = (server.log(), Instant::now());
+    let log = server.log().without_renewals();
     let guard = locks.lock("k").await.unwrap();
     let turns: JoinSet<()> = (0..WAITERS).map(|_| turn(locks.clone())).collect();
     wait_for_waiters(&mut redis, "k", WAITERS).await;
@@ -41,14 +39,19 @@ async fn serves_waiters_of_one_process_in_order() {
     assert!(holds[WAITERS / 2] < ms(250), "a waiter is not notified at once: {holds:?}");
     let messages: Vec<_> = log.entries().into_iter().filter(|entry| entry.is("PUBLISH")).collect();
     assert_eq!(messages.len(), WAITERS, "{messages:#?}");
-    // One command to try, one to join the queue and one to release. If the test takes long, also a poll each second.
-    let polls = log.count(|entry| is_acquire(entry, "k")) - WAITERS;
-    assert!(polls as u64 <= began.elapsed().as_secs() * WAITERS as u64, "{polls} polls");
     // The first holder finds out that others wait.
     assert_eq!(log.count(|entry| is_release(entry, "k")), 2 + WAITERS);
-    assert!(
-        log.count(|entry| !entry.from_script() && entry.has("k")) <= 3 * (1 + WAITERS) + 1 + polls
-    );
+    // The message proves the grant, so a waiter needs no further request. One that polls at that moment sends it anyway.
+    let entries = log.entries();
+    let asks_again = |grant: &&Entry| {
+        let word = grant.args[2].trim_end_matches('!');
+        entries.iter().any(|entry| entry.at > grant.at && is_acquire(entry, "k") && entry.has(word))
+    };
+    assert!(grants.iter().filter(asks_again).count() < WAITERS, "{entries:#?}");
+    // Besides joining the queue and polling: one command to try, and one to release.
+    let is_other =
+        |entry: &Entry| !entry.from_script() && entry.has("k") && !is_acquire(entry, "k");
+    assert!(log.count(is_other) <= 2 * (1 + WAITERS) + 1, "{entries:#?}");
     assert_eq!(count_keys(&mut redis).await, 0);
 }
 

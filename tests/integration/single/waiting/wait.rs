@@ -58,7 +58,7 @@ async fn sends_one_command_to_take_a_free_lock() {
     const TIMES: usize = 200;
     let (server, locks, mut redis) = setup().await;
     occupy(&mut redis, "held", LONG).await;
-    let log = server.log();
+    let log = server.log().without_renewals();
     for _ in 0..TIMES {
         without_waiting(&locks, "free").await.unwrap();
     }
