@@ -11,13 +11,14 @@
 //! The handshake cannot tell the modes apart. So the connection is opened only once the store's probe has seen that
 //! connections share backends, which never happens in session mode.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
 use contract::{Owned, Renewal, Report, StoreError};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
+use tokio::time::timeout;
 use transport::{Need, Pool, Purpose};
 
 use super::batch::{MAX_MEMBERS, Reply, distribute};
@@ -29,6 +30,10 @@ use super::statement::{only_row, read, unexpected};
 
 /// The longest wait for locked rows. All other renewals on the connection wait behind it.
 const MAX_WAIT: Duration = Duration::from_millis(200);
+
+/// How often a caller's connection is asked for its backend. Once is not enough, because that request may overlap with
+/// a renewal, and get its first backend again. Without a limit, session mode would pay a request each second.
+const CALLER_PROBES: u8 = 5;
 
 /// Leases that share a statement, each with its index for the report.
 type Leases<'a> = [(usize, &'a Renewal)];
@@ -42,6 +47,8 @@ pub(super) struct Renewer {
     /// Whether to use `own_pool`. It is never cleared, because a pooler in transaction mode may well give us the same
     /// backend many times in a row.
     needs_own: AtomicBool,
+    /// Counts up to [`CALLER_PROBES`].
+    caller_probes: AtomicU8,
 }
 
 impl Renewer {
@@ -50,6 +57,7 @@ impl Renewer {
             waiting: Mutex::default(),
             own_pool: Pool::new(own.into_spare()),
             needs_own: AtomicBool::new(false),
+            caller_probes: AtomicU8::new(0),
         }
     }
 
@@ -63,11 +71,48 @@ impl Renewer {
         self.own_pool.connection_for(need).now_or_never()?.ok()
     }
 
-    /// Records whether a probe has shown a pooler in transaction mode. Once one has, this
-    /// also opens the connection for renewals in the background, so that the next renewal can use it.
-    pub(super) fn note_probe(&self, shares_backends: bool) {
-        self.needs_own.fetch_or(shares_backends, Ordering::Relaxed);
+    /// Records that `backend` has served a probe on `probed`. Once that shows a pooler in transaction mode, this opens
+    /// the connection for renewals in the background, so that the next renewal can use it.
+    pub(super) async fn note_probe(
+        &self,
+        pool: &Pool<Connector>,
+        probed: &Connection,
+        backend: i32,
+    ) {
+        // The backend also changes if Pgpool-II sends reads to a standby, and there no request waits for one.
+        if probed.is_pooled()
+            && !self.needs_own.load(Ordering::Relaxed)
+            && self.shares_backends(pool, probed, backend).await
+        {
+            self.needs_own.store(true, Ordering::Relaxed);
+        }
         self.own_connection(Need::Ordinary); // starts connecting
+    }
+
+    /// Looks for a sign of transaction mode. A busy pool changes our backend. A quiet one hands out the same backend
+    /// every time, so there, the sign is that a caller's connection gets it too.
+    async fn shares_backends(
+        &self,
+        pool: &Pool<Connector>,
+        probed: &Connection,
+        backend: i32,
+    ) -> bool {
+        if backend != probed.first_backend {
+            return true;
+        }
+        let Some(caller) = pool.find(|other| !other.is_same(probed)) else { return false };
+        if caller.first_backend == backend {
+            return true;
+        }
+        if self.caller_probes.load(Ordering::Relaxed) >= CALLER_PROBES {
+            return false;
+        }
+        // If both connections were busy during their handshakes, each got a backend of its own. So ask again.
+        // The wait is limited, because a blocked runtime never sends the request, and would hold up all later probes.
+        let limit = pool.latency().limit(Purpose::Optional);
+        let Ok(Ok(of_caller)) = timeout(limit, caller.backend()).await else { return false };
+        self.caller_probes.fetch_add(1, Ordering::Relaxed);
+        of_caller != caller.first_backend
     }
 
     /// Stops using the connection for renewals. They use the store's until a new one is open.

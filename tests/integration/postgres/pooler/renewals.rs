@@ -8,6 +8,8 @@ use harness::{PgBouncer, Postgres, Proxy};
 use lock_runtime::store::{Limit, Owned, Renewal, Store};
 use lock_runtime::{LockManager, LossCause, postgres};
 use tokio::join;
+use tokio::runtime::Runtime;
+use tokio::task::spawn_blocking;
 
 use super::command;
 use super::relay::Relay;
@@ -129,6 +131,36 @@ async fn opens_a_connection_for_renewals_in_a_quiet_pool() {
     wait_until("renewals have their connection", async || proxy.connections() == 3).await;
 }
 
+/// If the handshakes of the watchdog and of a caller overlap, each gets a backend, and a quiet pool then hands out only the
+/// one that was freed last. Here, another client keeps the watchdog's backend during the caller's handshake.
+#[tokio::test]
+async fn opens_a_connection_for_renewals_after_overlapping_handshakes() {
+    let server = Postgres::start().await;
+    let pooler = PgBouncer::start(&server).await;
+    command(&pooler, "SET default_pool_size = 1").await;
+    let proxy = Proxy::start(pooler.addr());
+    let url = url_through(&proxy);
+    let start_watchdog = async move || {
+        let locks = connect(url).await;
+        // The watchdog has to connect for this release.
+        drop(locks.lock("k").await.unwrap());
+        wait_until("it is free", async || locks.holder("k").await.unwrap().is_none()).await;
+        locks
+    };
+    // On a runtime that ends, so that this test's runtime needs a new connection.
+    let locks =
+        spawn_blocking(move || Runtime::new().unwrap().block_on(start_watchdog())).await.unwrap();
+    command(&pooler, "SET default_pool_size = 2").await;
+    let other = client(&pooler.url()).await;
+    other.batch_execute("BEGIN").await.unwrap();
+    assert_eq!(locks.holder("k").await.unwrap(), None);
+    other.batch_execute("COMMIT").await.unwrap();
+
+    let _held = locks.lock("k").await.unwrap();
+
+    wait_until("renewals have their connection", async || proxy.connections() == 4).await;
+}
+
 /// The second server stands for a promoted standby that lacks the lock.
 #[tokio::test]
 async fn reports_a_loss_soon_after_the_pooler_dies_silently() {
@@ -137,7 +169,7 @@ async fn reports_a_loss_soon_after_the_pooler_dies_silently() {
     let (pooler, next_pooler) = join!(PgBouncer::start(&server), PgBouncer::start(&promoted));
     let proxy = Proxy::start(pooler.addr());
     let locks = LockManager::connect(url_through(&proxy)).await.unwrap();
-    let held = locks.lock("k").ttl(LONG_TTL * 6).wait(PATIENCE).await.unwrap();
+    let held = locks.lock("k").ttl(LONG_TTL).wait(PATIENCE).await.unwrap();
     change_backends(&pooler, &proxy).await;
 
     proxy.redirect_to(next_pooler.addr());
