@@ -5,10 +5,11 @@ use std::fmt::Debug;
 use harness::{Cluster, Proxy, Sentinels, Server, redlock_url, run_on_all};
 use lock_runtime::{LockError, LockManager};
 use tokio::sync::mpsc;
+use tokio::time::sleep;
 
 use crate::support::{
-    LONG_TTL, PATIENCE, RENEWED_TTL, acquire_after_failover, kill_clients, outlast_ttl, patient,
-    take_turn, wait_until,
+    LONG_TTL, PATIENCE, RENEWED_TTL, acquire_after_failover, kill_clients, ms, outlast_ttl,
+    patient, take_turn, wait_until,
 };
 
 const EVICT: &str = "CONFIG SET maxmemory 1gb maxmemory-policy volatile-lru";
@@ -157,6 +158,23 @@ async fn leaves_a_refused_server_when_its_address_leads_to_another() {
     proxy.redirect_to(other.addr());
 
     wait_until("the other server grants the lock", async || lazy.lock("k").await.is_ok()).await;
+}
+
+/// A look-up opens a connection without checking its server, which is a replica by the time of the first lock.
+#[tokio::test]
+async fn grants_the_first_lock_of_a_lazy_manager_after_a_failover() {
+    let (old, new) = (Server::start().await, Server::start().await);
+    let proxy = Proxy::start(old.addr());
+    let [plain, fenced] = [(); 2].map(|()| patient().connect_lazy(proxy.url()).unwrap());
+    for lazy in [&plain, &fenced] {
+        assert_eq!(lazy.holder("k").await.unwrap(), None);
+    }
+    sleep(ms(1_100)).await; // a connection is replaced only once it is a second old
+    run_on_all([&old], &format!("REPLICAOF 127.0.0.1 {}", new.port())).await;
+    proxy.redirect_to(new.addr());
+
+    take_turn(plain.lock("k")).await;
+    take_turn(fenced.lock("k").fenced().wait(PATIENCE)).await;
 }
 
 #[tokio::test]

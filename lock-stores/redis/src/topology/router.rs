@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use contract::StoreError;
+use contract::internal::{StoreErrorExt as _, Unfit};
 use futures_util::future::{join_all, try_join_all};
 use redis::ConnectionInfo;
 use tokio::sync::watch;
@@ -97,7 +98,8 @@ impl Router {
     }
 
     /// Repeats a request after an `error` on `connection` that proves that it was not executed: a redirection, or the
-    /// reply of a server that was demoted, has forgotten the login, or lacks replicas. Returns any other error.
+    /// reply of a server that was demoted, has forgotten the login, lacks replicas, or fails the checks. Returns any
+    /// other error.
     pub(crate) async fn resend<T, F>(
         &self,
         key: &str,
@@ -115,6 +117,13 @@ impl Router {
                 // replica.
                 _ if error.is(&Cause::Stale) && redirections == 0 => {
                     Some(self.connection(key).await?)
+                }
+                // The checks have refused a server that may have been the master when this connection was opened. If
+                // there is a new connection by now, its server gets a chance.
+                Self::Server(_) | Self::Sentinel(..)
+                    if error.find_cause::<Unfit>().is_some() && redirections == 0 =>
+                {
+                    Some(self.connection(key).await?).filter(|next| next.id() != connection.id())
                 }
                 Self::Server(_) | Self::Sentinel(..) => None,
                 Self::Cluster(cluster) => cluster.redirected(key, &connection, &error).await?,
