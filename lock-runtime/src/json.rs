@@ -7,20 +7,24 @@ mod fingerprint;
 
 use std::any::type_name;
 use std::borrow::Cow;
+use std::io;
 use std::mem::discriminant;
 
 use contract::RecordValue;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::error::Category;
 
 /// The size of the largest value. Values share their connection with locks, and every duplicate transfers one.
 const MAX_BYTES: usize = 256 * 1024;
 
 /// Converts a value to JSON, or returns why it cannot be stored.
 pub(crate) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<RecordValue, String> {
+    // First, because it stops at the limit, and the fingerprint would walk through all of a huge value.
+    let json = write(value)?;
     // Fails for a value that JSON would change, such as NaN or `Some(None)`.
     fingerprint::of(value)?;
-    write(value)
+    Ok(json)
 }
 
 /// Converts a value as [`encode`] does, and also fails unless its type reads the JSON back as the
@@ -28,8 +32,8 @@ pub(crate) fn encode<T: Serialize + ?Sized>(value: &T) -> Result<RecordValue, St
 pub(crate) fn encode_checked<T: Serialize + DeserializeOwned>(
     value: &T,
 ) -> Result<RecordValue, String> {
-    let written = fingerprint::of(value)?;
     let json = write(value)?;
+    let written = fingerprint::of(value)?;
     let read = decode::<T>(&json)?;
     if !is_same_variant(value, &read) || fingerprint::of(&read) != Ok(written) {
         let name = type_name::<T>();
@@ -51,19 +55,40 @@ pub(crate) fn encode_checked<T: Serialize + DeserializeOwned>(
 pub(crate) fn encode_compared<T: Serialize + DeserializeOwned + PartialEq>(
     value: &T,
 ) -> Result<RecordValue, String> {
-    match write(value) {
-        Ok(json) if decode::<T>(&json).is_ok_and(|read| read == *value) => Ok(json),
-        _ => encode_checked(value),
+    let json = write(value)?;
+    if decode::<T>(&json).is_ok_and(|read| read == *value) {
+        Ok(json)
+    } else {
+        encode_checked(value)
     }
 }
 
 fn write<T: Serialize + ?Sized>(value: &T) -> Result<RecordValue, String> {
-    let json = serde_json::to_vec(value)
-        .map_err(|_| "JSON cannot express it; the keys of a map have to be strings or numbers")?;
-    if json.len() > MAX_BYTES {
-        return Err(format!("its JSON has {} bytes, and the limit is {MAX_BYTES}", json.len()));
+    let mut json = Limited(Vec::with_capacity(128));
+    serde_json::to_writer(&mut json, value).map_err(|error| match error.classify() {
+        Category::Io => format!("its JSON is longer than the limit of {MAX_BYTES} bytes"),
+        Category::Data => fingerprint::SERIALIZE_FAILED.to_owned(),
+        Category::Syntax | Category::Eof => {
+            "JSON cannot express it; the keys of a map have to be strings or numbers".to_owned()
+        }
+    })?;
+    Ok(json.0.into())
+}
+
+/// A buffer that fails at [`MAX_BYTES`]. Serializing a huge result to its end would block the executor for seconds.
+struct Limited(Vec<u8>);
+
+impl io::Write for Limited {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.0.len() + bytes.len() > MAX_BYTES {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.0.write(bytes)
     }
-    Ok(json.into())
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Converts the JSON to a `T`, or returns why that is not possible.
@@ -87,6 +112,7 @@ fn is_same_variant<T>(written: &T, read: &T) -> bool {
 mod tests {
     use std::collections::BTreeMap;
     use std::fmt::Debug;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
 
@@ -121,7 +147,25 @@ mod tests {
     #[test]
     fn refuses_a_value_above_the_limit() {
         assert_survives(&"x".repeat(MAX_BYTES - 2));
-        assert!(encode(&"x".repeat(MAX_BYTES - 1)).unwrap_err().contains("262145"));
+        assert!(encode(&"x".repeat(MAX_BYTES - 1)).unwrap_err().contains("limit of 262144"));
+    }
+
+    #[test]
+    fn stops_serializing_at_the_limit() {
+        static WRITTEN: AtomicUsize = AtomicUsize::new(0);
+        #[derive(Clone, PartialEq, serde::Deserialize)]
+        struct Item;
+        impl Serialize for Item {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                WRITTEN.fetch_add(1, Ordering::Relaxed);
+                serializer.serialize_str(&"x".repeat(1_024))
+            }
+        }
+        let huge = vec![Item; 27_000];
+        for encode in [encode, encode_checked, encode_compared] {
+            assert!(encode(&huge).unwrap_err().contains("limit"));
+            assert_eq!(WRITTEN.swap(0, Ordering::Relaxed), 256);
+        }
     }
 
     #[test]

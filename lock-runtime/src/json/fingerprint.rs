@@ -12,6 +12,8 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use serde::ser::{self, Serialize, Serializer};
 
+pub(super) const SERIALIZE_FAILED: &str = "its `Serialize` has returned an error";
+
 /// Returns the fingerprint of `value`, or why JSON cannot keep it. A fingerprint means nothing to another process.
 pub(super) fn of<T: Serialize + ?Sized>(value: &T) -> Result<u64, &'static str> {
     let mut walker = Walker::default();
@@ -40,7 +42,7 @@ struct Lossy(&'static str);
 
 impl ser::Error for Lossy {
     fn custom<T: Display>(_may_quote_the_data: T) -> Self {
-        Self("its `Serialize` has returned an error")
+        Self(SERIALIZE_FAILED)
     }
 }
 
