@@ -217,7 +217,7 @@ impl TestStore {
     }
 
     /// Loses the reply to the next request, which is executed: the caller does not know whether it has the
-    /// lock.
+    /// lock. Renewals do not count as requests here; to make them fail, [`disconnect`](Self::disconnect).
     ///
     /// ```
     /// # use std::time::Duration;
@@ -454,15 +454,18 @@ impl TestStore {
         request: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
         let mut is_up = self.connection.is_up.subscribe();
-        if !*is_up.borrow() {
-            return Err(StoreError::NotExecuted(OUTAGE.into()));
-        }
+        self.check_connection()?;
         let goes_down = async { drop(is_up.wait_for(|is_up| !is_up).await) };
         select! {
             biased;
             reply = request => self.lost_reply().map_or(reply, Err),
             () = goes_down => Err(StoreError::Disconnected(OUTAGE.into())),
         }
+    }
+
+    fn check_connection(&self) -> Result<(), StoreError> {
+        let is_up = *self.connection.is_up.borrow();
+        is_up.then_some(()).ok_or_else(|| StoreError::NotExecuted(OUTAGE.into()))
     }
 
     /// The error in place of the reply to a request that was executed.
@@ -512,8 +515,9 @@ impl Store for TestStore {
     fn renew<'a>(&'a self, leases: &'a [Renewal], report: &'a Report<'a>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             for (index, lease) in leases.iter().enumerate() {
-                let renewal = async { Ok(self.locks.memory.renew_one(lease)) };
-                report(index, self.request(renewal).await);
+                // Not a `request`: a renewal comes at a time that the test does not choose, and would use up
+                // `lose_next_reply`.
+                report(index, self.check_connection().map(|()| self.locks.memory.renew_one(lease)));
             }
         })
     }

@@ -32,7 +32,7 @@ TwoKeys fail 5.0 38  fail 5.0 4   fail 5.0 4   ok 1.0 1     ok 3.0 2     ok 2.0 
 Hot     fail 5 40    fail 5 4     fail 5 4     ok 1 1       ok 3 2       ok 6 1       fail 16 3    ok 3 0       ok 3 0
 InTurn  fail 5 39    fail 5 4     fail 5 4     ok 1 1       ok 3 2       ok 6 1       fail 9 2     ok 3 0       ok 3 0
 Job     fail 5 39    fail 8 6     fail 8 6     ok 2 1       ok 3 2       ok 7 1       fail 17 3    ok 3 0       ok 0 0
-Holder  fail 28.2 38 fail 28.2 16 fail 28.1 16 ok 40.0 1    ok 40.0 1    ok 40.0 1    fail 26.2 6  ok 40.0 0    ok 40.0 0
+Holder  fail 28.2 45 fail 28.2 17 fail 28.1 17 ok 40.0 1    ok 40.0 1    ok 40.0 1    fail 26.2 6  ok 40.0 0    ok 40.0 0
 Release fail 0.1 1   fail 1.0 0   fail 2.0 1   ok 1.0 1     fail 1.0 0   fail 1.0 0   fail 4.0 0   ok 3.0 0     ok 0.0 0
 Lookup  fail 0.1 1   fail 1.0 0   fail 2.0 1   ok 1.0 1     fail 1.0 0   fail 1.0 0   fail 4.0 0   ok 3.0 0     ok 0.0 0
 Check   fail 0.2 2   fail 3.0 2   fail 3.0 2   ok 1.0 1     fail 3.0 2   ok 4.0 1     fail 7.0 1   fail 3.0 0   fail 3.0 0

@@ -60,7 +60,7 @@ pub(crate) struct GrantedLease {
     /// Whether the metrics count the lock as held. Both a loss and a release end that, and only the first may subtract
     /// it.
     is_counted: AtomicBool,
-    /// Whether the last renewal has failed. About ten retries follow, and only the first failure is a warning.
+    /// Whether the last renewal has failed. Many retries follow, and only the first failure is a warning.
     is_failing: AtomicBool,
     /// The parent of all spans of the holder's work.
     span: OnceLock<Span>,
@@ -89,6 +89,8 @@ impl GrantedLease {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let Grant { token, fence, contended, sent, arrived, clock } = grant;
         let granted = now();
+        // No jitter on a paused clock, so that a test takes the same steps in each run.
+        let seed = if clock == Clock::Timers { 0 } else { token.seed() };
         Self {
             id: NEXT.fetch_add(1, Ordering::Relaxed),
             key,
@@ -106,7 +108,7 @@ impl GrantedLease {
             is_failing: AtomicBool::new(false),
             span: if spec.has_span { OnceLock::new() } else { Span::none().into() },
             contended: contended.into(),
-            state: Mutex::new(LeaseState::granted(spec.terms, sent, arrived, token.seed())),
+            state: Mutex::new(LeaseState::granted(spec.terms, sent, arrived, seed)),
             scheduled: Mutex::default(),
             ended: Notify::new(),
             renewed: Notify::new(),

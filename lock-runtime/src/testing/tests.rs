@@ -1,6 +1,6 @@
 //! The faults and the checks of [`TestStore`].
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::*;
 use crate::error::{LockError, LossCause};
@@ -82,6 +82,40 @@ async fn leaves_no_lock_behind_when_a_reply_is_lost() {
     assert!(locks.lock("k").await.unwrap_err().is_unavailable());
     locks.shutdown_within(SECOND * 30).await;
     store.assert_free("k");
+}
+
+#[tokio::test(start_paused = true)]
+async fn loses_the_reply_to_a_release_and_not_to_a_renewal() {
+    let store = TestStore::new();
+    let held = store.manager().lock("k").await.unwrap();
+    store.lose_next_reply();
+    sleep(SECOND * 60).await;
+    assert!(held.release().await.unwrap_err().is_unavailable());
+}
+
+/// Returns whether a lease is lost in an outage, what is left of it afterwards, and when a waiter has given up.
+async fn times_in_an_outage(length: Duration) -> (bool, Duration, Duration) {
+    let (store, began) = (TestStore::new(), Instant::now());
+    let locks = store.manager();
+    let held = locks.lock("k").ttl(SECOND * 300).await.unwrap();
+    sleep(SECOND * 55 / 10).await;
+    store.disconnect();
+    assert!(locks.lock("other").wait(SECOND * 60).await.unwrap_err().is_unavailable());
+    let gave_up = began.elapsed();
+    sleep_until(began + length).await;
+    store.reconnect();
+    sleep(SECOND * 15).await;
+    (held.is_lost(), held.remaining(), gave_up)
+}
+
+#[tokio::test(start_paused = true)]
+async fn takes_the_same_steps_in_each_run() {
+    for seconds in [30, 250, 280] {
+        let first = times_in_an_outage(SECOND * seconds).await;
+        for _ in 0..10 {
+            assert_eq!(times_in_an_outage(SECOND * seconds).await, first, "{seconds}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -2,19 +2,22 @@
 
 use std::time::Duration;
 
+use super::clock::is_paused;
+
 /// A reproducible sequence of random parts of durations (xorshift64). Spreads requests over time;
 /// not for secrets. A seed of zero yields no jitter.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Jitter(u64);
 
 impl Jitter {
-    /// A sequence that differs from call to call.
+    /// A sequence that differs from call to call. On a paused clock, there is no jitter, so that a test takes the same
+    /// steps in each run.
     pub fn random() -> Self {
         #[cfg(feature = "internals")]
         if let Some(bits) = crate::internal::simulated::random_bits() {
             return Self::new(bits);
         }
-        Self::new(getrandom::u64().unwrap_or(0))
+        Self::new(if is_paused() { 0 } else { getrandom::u64().unwrap_or(0) })
     }
 
     /// A sequence that depends on the seed only.
