@@ -202,12 +202,11 @@ impl LeaseState {
         self.in_flight > 0 || self.is_in_routine
     }
 
-    /// Returns the age of the last confirmation, if the lease should get a routine renewal: after a thirtieth of its ttl,
-    /// so that a long ttl saves requests, but no sooner than after a second, so that a short body needs none.
+    /// Returns the age of the last confirmation, if the lease should get a routine renewal.
     pub(super) fn age_if_stale(&self, now: Instant) -> Option<Duration> {
         let age = validity(self.terms.ttl).saturating_sub(self.margin(now));
-        // Only 90 % of that. Otherwise, a lease renewed at the last tick would be slightly too young, and skip this one.
-        let is_stale = age >= (self.terms.ttl / 30).max(ROUTINE_INTERVAL) * 9 / 10;
+        // Only 90 % of the interval, or a lease renewed at the last tick would be slightly too young, and skip this one.
+        let is_stale = age >= routine_interval(self.terms.ttl) * 9 / 10;
         (is_stale && self.phase == Phase::Held && self.may_begin_routine()).then_some(age)
     }
 
@@ -322,6 +321,12 @@ impl LeaseState {
         self.phase = Phase::Lost(cause);
         Action::Stop(cause)
     }
+}
+
+/// Returns the time between two routine renewals: a thirtieth of the ttl, so that a long ttl saves requests, but at least
+/// a second, so that a short body needs none.
+pub(super) fn routine_interval(ttl: Duration) -> Duration {
+    (ttl / 30).max(ROUTINE_INTERVAL)
 }
 
 /// Returns when a lease that counts from `sent` is due for its backstop: after 63 to 70 % of its

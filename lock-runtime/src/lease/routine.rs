@@ -6,15 +6,15 @@
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use contract::internal::{Throttle, lock};
+use contract::internal::{Clock, Throttle, lock};
 use contract::{Store, StoreError};
 
 use super::granted::GrantedLease;
+use super::renewal::{ROUTINE_INTERVAL, routine_interval};
 
 /// The most routine renewals of a manager in a second. PostgreSQL writes a row for each, so a thousand leases would
 /// otherwise multiply its write-ahead log. With more leases, each is renewed less often.
@@ -42,13 +42,17 @@ impl Routine {
         store: &dyn Store,
         now: Instant,
     ) -> BTreeMap<u64, Vec<Arc<GrantedLease>>> {
-        let with_age = |lease: Arc<GrantedLease>| Some((lease.age_if_stale(now)?, lease));
-        let mut stale: Vec<_> = leases.into_iter().filter_map(with_age).collect();
-        stale.sort_by_key(|(age, _)| Reverse(*age));
+        // By the share of its ttl that has passed. By age alone, a crowd of locks with a long ttl would always go before
+        // a leader with a short one.
+        let with_share = |lease: Arc<GrantedLease>| {
+            Some((lease.age_if_stale(now)?.div_duration_f64(lease.spec.terms.ttl), lease))
+        };
+        let mut stale: Vec<_> = leases.into_iter().filter_map(with_share).collect();
+        stale.sort_by(|(first, _), (second, _)| second.total_cmp(first));
         let mut busy = lock(&self.busy);
         let with_shard = stale.into_iter().map(|(_, lease)| (store.shard(&lease.key), lease));
         let mut batches = BTreeMap::<_, Vec<_>>::new();
-        // Filtered before the limit applies, or the leases of a silent server would use it up, being the oldest.
+        // Filtered before the limit applies, or the leases of a silent server would use it up, being the stalest.
         for (shard, lease) in with_shard.filter(|(shard, _)| !busy.contains(shard)).take(MAX_LEASES)
         {
             batches.entry(shard).or_default().push(lease);
@@ -69,4 +73,14 @@ impl Routine {
             tracing::warn!(store, %error, "a routine renewal has failed; the locks have time for further tries");
         }
     }
+}
+
+/// Returns for how long the ticks can stop. On a real clock, they never can, because each also starts a probe. A paused
+/// clock has no probes, and a test that holds a lock for a week would spend its time on ticks that find nothing to do.
+pub(super) fn rest_between_ticks(leases: &[Arc<GrantedLease>], clock: Clock) -> Duration {
+    if clock != Clock::Timers {
+        return Duration::ZERO;
+    }
+    let shortest = leases.iter().map(|lease| routine_interval(lease.spec.terms.ttl)).min();
+    shortest.unwrap_or_default().saturating_sub(ROUTINE_INTERVAL)
 }

@@ -31,14 +31,14 @@ use contract::internal::{
 use contract::{Alarm, Batching, BoxFuture, Owned, Renewal, Renewed, Store, StoreError};
 use tokio::runtime;
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::backlog::Backlog;
 use super::granted::GrantedLease;
 use super::release::ReleaseJob;
 use super::renewal::{Action, Event, ROUTINE_INTERVAL};
-use super::routine::{PAUSE, Routine};
+use super::routine::{PAUSE, Routine, rest_between_ticks};
 use super::schedule::{Due, Schedule};
 use crate::error::LossCause;
 
@@ -200,7 +200,7 @@ struct Agenda {
     /// Whether to renew all leases at once, because the store may have lost them.
     alarm: bool,
     schedule: Schedule,
-    /// Whether [`tick`] is suspended, because no lock is held.
+    /// Whether [`tick`] is suspended, because no lease needs it.
     is_idle: bool,
     /// Work that other tasks have handed to the thread.
     tasks: Vec<BoxFuture<'static, ()>>,
@@ -502,11 +502,16 @@ async fn tick(worker: &Arc<Worker>) {
                 }
                 agenda.schedule.leases()
             };
+            let rest = rest_between_ticks(&leases, worker.clock);
             for (shard, leases) in worker.routine.begin(leases, &*worker.store, worker.clock.now())
             {
                 tokio::spawn(Arc::clone(worker).renew_routinely(shard, leases));
             }
             worker.probe_is_due.notify_one();
+            if !rest.is_zero() {
+                worker.agenda().is_idle = true; // a new lease may need the next tick sooner
+                let _ = timeout(rest, worker.resume_ticks.notified()).await;
+            }
         }
         worker.resume_ticks.notified().await;
     }

@@ -10,6 +10,7 @@ use contract::{
 };
 use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -234,4 +235,31 @@ async fn pauses_after_a_timeout() {
     servers.trouble.send_replace(Trouble::None);
     sleep(SECOND * 5).await;
     assert_loss_is_noticed(&locks, &guards[0]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn renews_a_short_ttl_beside_a_crowd_of_long_ones() {
+    let (_servers, locks) = Servers::start();
+    let _crowd = hold(&locks, "k", 1_000, 30).await;
+    let leader = locks.lock("leader").ttl(SECOND * 10).await.unwrap();
+    for _ in 0..600 {
+        sleep(SECOND / 10).await;
+        // The backstop alone would let this fall below four seconds.
+        assert!(leader.remaining() > SECOND * 5, "{:?}", leader.remaining());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn skips_the_ticks_that_no_lease_needs_on_a_paused_clock() {
+    const DAY: u32 = 24 * 60 * 60;
+    let (servers, locks) = Servers::start();
+    let _long = hold(&locks, "k", 1, DAY).await;
+    let wake_ups = || Handle::current().metrics().worker_park_count(0);
+    let before = wake_ups();
+    assert_eq!(servers.requests_in(7 * DAY).await.len(), 7 * 30 - 1);
+    assert!(wake_ups() - before < 5_000, "{}", wake_ups() - before);
+
+    let short = locks.lock("short").await.unwrap();
+    sleep(SECOND * 2).await;
+    assert_loss_is_noticed(&locks, &short).await;
 }
