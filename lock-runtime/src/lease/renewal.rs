@@ -298,8 +298,9 @@ impl LeaseState {
             Event::ShutDown => self.lose(LossCause::ShutDown),
             Event::RenewalFailed => {
                 // A failure is not a loss: the key may well be there. Try again soon, after 2 to 4 % of the validity,
-                // so that about ten tries fit before the deadline.
-                let delay = validity(self.terms.ttl) / 50;
+                // so that about ten tries fit before the deadline. A long ttl gets more: this may be the renewal after a
+                // restart, which a cluster node refuses for its first seconds, and which has to reveal a loss.
+                let delay = (validity(self.terms.ttl) / 50).min(ROUTINE_INTERVAL);
                 self.renew_at = self.renew_at.min(now + delay + self.jitter.up_to(delay));
                 Action::Nothing
             }
