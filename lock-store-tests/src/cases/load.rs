@@ -2,34 +2,46 @@
 
 use std::time::Duration;
 
-use lock_runtime::{LockGuard, LockManager};
+use futures_util::future::try_join_all;
+use lock_runtime::LockManager;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fixture::Fixture;
-use crate::steps::{BRIEF, SHORT, SOON, ms};
+use crate::steps::{BRIEF, SOON, ms};
 
 /// The ttl of the many calls: a lock that they leave behind outlasts the test.
 const LONG: Duration = ms(100_000);
 
+/// The ttl of the leases that have to outlast a large burst or a long storm. It leaves their backstop less than a second.
+const HELD_TTL: Duration = ms(3_000);
+/// The number of those leases. A manager makes 100 routine renewals a second, so fewer would never need their backstop.
+const HELD: usize = 400;
+
 /// More calls at once than PostgreSQL (256), etcd (128) and ZooKeeper (64) have requests in flight.
 pub async fn serves_a_burst(store: &dyn Fixture) {
-    burst(store, "burst:", 300, SHORT).await;
+    let locks = store.connect().await;
+    burst(&locks, "burst:", 300).await;
 }
 
-/// More than Redis has in flight (2,048), and with less time for a renewal.
+/// More than Redis has in flight (2,048), just as held leases need their backstop.
 pub async fn nightly_serves_a_large_burst(store: &dyn Fixture) {
-    burst(store, "large-burst:", 10_000, SHORT / 2).await;
+    let locks = store.connect().await;
+    beside_backstops(&locks, burst(&locks, "large-burst:", 10_000)).await;
 }
 
 /// More dropped calls for one key than a manager has background releases in flight (256).
 pub async fn survives_a_storm_of_dropped_calls(store: &dyn Fixture) {
-    storm(store, "storm:", (40, 8), SHORT).await;
+    let (locks, others) = (store.connect().await, store.connect().await);
+    storm(&locks, &others, "storm:hot", (40, 8)).await;
+    wait_until_gone(store, &locks, "storm:hot").await;
 }
 
-/// Forty thousand of them, and with less time for a renewal.
+/// Forty thousand of them, just as held leases need their backstop.
 pub async fn nightly_survives_a_long_storm(store: &dyn Fixture) {
-    storm(store, "long-storm:", (80, 500), SHORT / 2).await;
+    let (locks, others) = (store.connect().await, store.connect().await);
+    beside_backstops(&locks, storm(&locks, &others, "long-storm:hot", (80, 500))).await;
+    wait_until_gone(store, &locks, "long-storm:hot").await;
 }
 
 /// Ends locks in each way, on keys that are never used again.
@@ -52,10 +64,8 @@ pub async fn stores_nothing_of_past_locks(store: &dyn Fixture) {
     wait_until_gone(store, &locks, "past:").await;
 }
 
-/// Calls for free keys, without a wait: none fails, none stays, and no held lease is lost.
-async fn burst(store: &dyn Fixture, prefix: &str, calls: usize, held_ttl: Duration) {
-    let locks = store.connect().await;
-    let held = hold_until_renewals_begin(&locks, prefix, held_ttl).await;
+/// Calls for free keys, without a wait: none fails, and none stays.
+async fn burst(locks: &LockManager, prefix: &str, calls: usize) {
     let mut tasks = JoinSet::new();
     for number in 0..calls {
         let request = locks.lock(format!("{prefix}{number}")).ttl(LONG);
@@ -64,19 +74,15 @@ async fn burst(store: &dyn Fixture, prefix: &str, calls: usize, held_ttl: Durati
     }
     let errors: Vec<_> = tasks.join_all().await.into_iter().filter_map(Result::err).collect();
     assert!(errors.is_empty(), "{} of {calls} calls failed: {}", errors.len(), errors[0]);
-    release_after_renewal(held, held_ttl).await;
     assert_eq!(locks.list(prefix).await.unwrap(), []);
 }
 
-/// Drops waiting calls after some milliseconds: the lock is free afterwards, and no held lease is lost.
-async fn storm(store: &dyn Fixture, prefix: &str, (tasks, calls): (u64, u64), held_ttl: Duration) {
-    let (locks, others) = (store.connect().await, store.connect().await);
-    let key = format!("{prefix}hot");
-    locks.lock(&key).ttl(LONG).await.unwrap().release().await.unwrap();
-    let held = hold_until_renewals_begin(&locks, prefix, held_ttl).await;
+/// Drops waiting calls after some milliseconds: the lock is free afterwards.
+async fn storm(locks: &LockManager, others: &LockManager, key: &str, (tasks, calls): (u64, u64)) {
+    locks.lock(key).ttl(LONG).await.unwrap().release().await.unwrap();
     let mut all = JoinSet::new();
     for task in 0..tasks {
-        let (locks, key) = (locks.clone(), key.clone());
+        let (locks, key) = (locks.clone(), key.to_owned());
         all.spawn(async move {
             for call in 0..calls {
                 let request = locks.lock(&key).ttl(LONG).wait_forever();
@@ -87,27 +93,17 @@ async fn storm(store: &dyn Fixture, prefix: &str, (tasks, calls): (u64, u64), he
         });
     }
     all.join_all().await;
-    others.lock(&key).wait(SOON).await.unwrap().release().await.unwrap();
-    release_after_renewal(held, held_ttl).await;
-    wait_until_gone(store, &locks, &key).await;
+    others.lock(key).wait(SOON).await.unwrap().release().await.unwrap();
 }
 
-async fn hold_until_renewals_begin(
-    locks: &LockManager,
-    prefix: &str,
-    ttl: Duration,
-) -> Vec<LockGuard> {
-    let mut held = Vec::new();
-    for number in 0..10 {
-        held.push(locks.lock(format!("{prefix}held:{number}")).ttl(ttl).await.unwrap());
-    }
-    // A renewal is due when 28 to 35 % of the ttl are left.
-    sleep(held[0].remaining().saturating_sub(ttl * 35 / 100)).await;
-    held
-}
-
-async fn release_after_renewal(held: Vec<LockGuard>, ttl: Duration) {
-    sleep(ttl / 2).await;
+/// Begins `load` when the backstop of held leases is due, and checks that none of them is lost.
+async fn beside_backstops(locks: &LockManager, load: impl Future<Output = ()>) {
+    let hold = |number| locks.lock(format!("backstop:{number}")).ttl(HELD_TTL).into_future();
+    let held = try_join_all((0..HELD).map(hold)).await.unwrap();
+    // The backstop is due when 28 to 35 % of the ttl are left.
+    sleep(held[0].remaining().saturating_sub(HELD_TTL * 35 / 100)).await;
+    load.await;
+    sleep(HELD_TTL / 2).await;
     for guard in held {
         assert!(!guard.is_lost(), "{guard:?}");
         guard.release().await.unwrap();
