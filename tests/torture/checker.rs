@@ -99,6 +99,13 @@ pub(crate) enum Kind {
     Reconnects,
 }
 
+impl Kind {
+    /// Whether the promise holds on any machine, however slow.
+    pub(crate) fn is_safety(self) -> bool {
+        matches!(self, Self::Overlap | Self::Fence | Self::LostUpdate | Self::Once)
+    }
+}
+
 /// Checks a history, which is sorted by time.
 pub(crate) fn check(history: &[Entry], rules: &Rules) -> Verdict {
     let holds = holds::all(history);

@@ -65,6 +65,8 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// Number of faults between two recovery phases.
 const FAULTS_PER_PHASE: usize = 25;
+/// The exit code if locks were only granted or freed too late, which a busy machine can cause too.
+const ONLY_LATE: u8 = 3;
 /// Number of violations that are printed.
 const MAX_PRINTED: usize = 20;
 
@@ -144,7 +146,12 @@ async fn main() -> ExitCode {
     println!("seed {}, {} s{topology}: {verdict}", args.seed, args.seconds);
     let subject = if args.amnesia { "--amnesia".to_owned() } else { args.topology.to_string() };
     println!("| `{subject}` | {} | {} {}", args.seconds, args.seed, verdict.cells());
-    ExitCode::from(u8::from(!violations.is_empty()))
+    let is_unsafe = violations.iter().any(|violation| violation.kind.is_safety());
+    ExitCode::from(match violations.len() {
+        0 => 0,
+        _ if is_unsafe => 1,
+        _ => ONLY_LATE,
+    })
 }
 
 /// Runs clients, servers and faults, and leaves the history in `dir`.
