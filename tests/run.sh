@@ -6,7 +6,8 @@ source tests/tools.sh
 
 usage='tests/run.sh              the main tests, which need Redis and PostgreSQL
 tests/run.sh --all        all tests but those of .ci/nightly
-tests/run.sh ARGUMENTS    some of all tests; `cargo nextest run` gets the arguments, such as a part of a name
+tests/run.sh ARGUMENTS    some of the main tests, or with --all, some of all; `cargo nextest run` gets the
+                          arguments, such as a part of a name
 
 --install first installs the programs that are missing (Debian).'
 
@@ -19,7 +20,6 @@ for argument; do
         *) arguments+=("$argument") ;;
     esac
 done
-[[ $suite == all || ${#arguments[@]} == 0 ]] || suite=some
 
 # Homebrew keeps the programs of PostgreSQL out of the `PATH`.
 for folder in {/opt/homebrew,/usr/local}/opt/postgresql*/bin; do
@@ -41,7 +41,7 @@ needs cc gcc libc6-dev
 needs pkill procps
 needs "${REDIS_SERVER:-redis-server}" redis-server
 PATH="$PATH:$(printf '%s:' /usr/lib/postgresql/*/bin)" needs initdb postgresql
-if [[ $suite != main ]]; then
+if [[ $suite == all ]]; then
     needs redis-cli redis-tools
     PATH="$PATH:/usr/sbin" needs nutcracker nutcracker
     needs faketime faketime
@@ -71,20 +71,24 @@ install_packages() {
 
 # Selected tests run anyway, because they may not need the missing programs. A test whose program is missing fails, and
 # names the package.
-if [[ ${#missing[@]} != 0 && ($install || $suite != some) ]]; then
+if [[ ${#missing[@]} != 0 && ($install || ${#arguments[@]} == 0) ]]; then
     echo "missing programs: ${missing[*]} (Debian packages: ${packages[*]})"
     [[ $install ]] || { echo "add --install to install them"; exit 1; }
     install_packages
 fi >&2
 
-if [[ $suite != main ]]; then
+# Each of the two selections has a build of its own, which takes minutes.
+if [[ $suite == all ]]; then selection=("${all_tests[@]}"); else selection=("${main_tests[@]}"); fi
+
+if [[ $suite == all || ${#arguments[@]} != 0 ]]; then
     cargo_plugin cargo-nextest 0.9.105
     # With `set -u`, bash 3.2 of macOS takes an empty array for an unset variable.
-    nextest=(cargo-nextest nextest run "${all_tests[@]}" ${arguments[@]+"${arguments[@]}"})
+    nextest=(cargo-nextest nextest run "${selection[@]}" ${arguments[@]+"${arguments[@]}"})
     [[ " ${*-} " != *" --no-run "* ]] || exec "${nextest[@]}"
 
     # In CI, a skipped test would hide that nothing checks its subject. So these tests run there anyway, and fail.
-    if [[ ${CI-} != true ]] && ! unshare --net --pid --fork --mount-proc ip link add type veth 2>/dev/null; then
+    if [[ $suite == all && ${CI-} != true ]] &&
+        ! unshare --net --pid --fork --mount-proc ip link add type veth 2>/dev/null; then
         echo "Skipping the tests that create namespaces, which needs Linux, \`ip\` and root."
         export NEXTEST_PROFILE=${NEXTEST_PROFILE:+$NEXTEST_PROFILE-}unprivileged
     fi
@@ -99,7 +103,7 @@ logged() { "$@" 2>&1 | tee -a "$log" || status=$?; }
 # Most tests wait more than they compute.
 threads=$((4 * $(getconf _NPROCESSORS_ONLN)))
 
-if [[ $suite == main ]]; then
+if [[ $suite == main && ${#arguments[@]} == 0 ]]; then
     # Cargo would wait forever for a test that hangs. The doc tests get no runner, because under one they would share a
     # process and its installed manager.
     limit="target.'cfg(target_os = \"linux\")'.runner = 'timeout --foreground 15m'"
@@ -111,9 +115,12 @@ if [[ $suite == main ]]; then
     grep -E '^test .* FAILED$' "$log" || true
 else
     # Nextest cannot run doc tests. They come first, so that the output ends with nextest's list of failed tests.
-    [[ $suite == some ]] || logged cargo test "${all_tests[@]}" --no-fail-fast --doc
+    [[ ${#arguments[@]} != 0 ]] || logged cargo test "${all_tests[@]}" --no-fail-fast --doc
     export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$threads}
     logged "${nextest[@]}"
+    if [[ $suite == main && $status != 0 ]] && ! grep -qE '^ +Summary .* [1-9][0-9]* tests? run' "$log"; then
+        echo "Only the main tests were searched. To search all tests, add --all."
+    fi
 fi
 
 awk -v status="$status" '
