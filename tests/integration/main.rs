@@ -4,20 +4,14 @@
 
 mod background;
 mod clocks;
-mod cluster;
 mod connecting;
 mod etcd;
-mod groups;
 mod network;
 mod old_formats;
 mod postgres;
-mod records;
-mod redlock;
-mod replicas;
-mod sentinel;
+mod redis;
 mod sessions;
 mod silence;
-mod single;
 mod slow;
 mod support;
 mod topologies;

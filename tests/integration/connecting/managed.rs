@@ -11,7 +11,7 @@ use harness::{
 use redis::AsyncTypedCommands;
 use tokio::time::sleep;
 
-use crate::cluster::start_with_tls;
+use crate::redis::cluster::start_with_tls;
 use crate::support::{
     Capture, LONG_TTL, PATIENCE, SHORTLY, WAITING, assert_fails, connect, drop_at, ms, occupy,
     patient, queued_words, rewriting_both, setup, unprefixed, wait_for_waiters, wait_until_absent,

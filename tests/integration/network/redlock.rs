@@ -6,7 +6,7 @@ use harness::{Network, Node, Server, redlock_url};
 use tokio::time::sleep;
 
 use super::{acquire_on, connect, wait_until_empty};
-use crate::redlock::assert_stays_fast;
+use crate::redis::redlock::assert_stays_fast;
 use crate::support::{
     PATIENCE, RENEWED_TTL, assert_expires, assert_fails, ms, next_renewal, succeed_holder,
     take_turn, unprefixed, wait_until, warmed,

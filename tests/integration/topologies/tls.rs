@@ -9,7 +9,7 @@ use redis::{AsyncTypedCommands, Client, TlsCertificates};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use crate::cluster::start_with_tls;
+use crate::redis::cluster::start_with_tls;
 use crate::support::{
     LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, kill_clients, ms, outlast_ttl, patient,
     shorten, take_turn, unprefixed, wait_for_waiters, wait_until, wait_until_renewed,

@@ -11,7 +11,7 @@ use crate::support::{SHORTLY, clients, setup, spawn_holder};
 
 /// Returns the commands of the guide, one per line.
 fn commands() -> Vec<&'static str> {
-    let readme = include_str!("../../../../docs/reference/redis.md");
+    let readme = include_str!("../../../../../docs/reference/redis.md");
     let (_, section) = readme.split_once("## Inspecting locks with redis-cli\n").unwrap();
     let (_, block) = section.split_once("```sh\n").unwrap();
     let (block, _) = block.split_once("```").unwrap();
