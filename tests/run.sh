@@ -6,8 +6,8 @@ source tests/tools.sh
 
 usage='tests/run.sh              the main tests, which need Redis and PostgreSQL
 tests/run.sh --all        all tests but those of .ci/nightly
-tests/run.sh ARGUMENTS    some of the main tests, or with --all, some of all; `cargo nextest run` gets the
-                          arguments, such as a part of a name
+tests/run.sh ARGUMENTS    the main tests that match, or with --all, any test that matches; `cargo nextest run`
+                          gets the arguments, such as a part of a name
 
 --install first installs the programs that are missing (Debian).'
 

@@ -65,8 +65,8 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// Number of faults between two recovery phases.
 const FAULTS_PER_PHASE: usize = 25;
-/// The exit code if locks were only granted or freed too late, which a busy machine can cause too.
-const ONLY_LATE: u8 = 3;
+/// The exit code if no violation concerns safety. A busy machine can cause the others.
+const ONLY_LIVENESS: u8 = 3;
 /// Number of violations that are printed.
 const MAX_PRINTED: usize = 20;
 
@@ -150,7 +150,7 @@ async fn main() -> ExitCode {
     ExitCode::from(match violations.len() {
         0 => 0,
         _ if is_unsafe => 1,
-        _ => ONLY_LATE,
+        _ => ONLY_LIVENESS,
     })
 }
 

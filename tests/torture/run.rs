@@ -7,8 +7,8 @@ use std::process::Command;
 /// A file system that Linux keeps in memory.
 const MEMORY: &str = "/dev/shm";
 
-/// The exit code if locks were only granted or freed too late.
-const ONLY_LATE: i32 = 3;
+/// The exit code if no violation concerns safety.
+const ONLY_LIVENESS: i32 = 3;
 
 #[test]
 fn finds_no_violation_of_safety_in_ten_seconds() {
@@ -20,7 +20,7 @@ fn finds_no_violation_of_safety_in_ten_seconds() {
     let output = torture.args(["--seconds", "10", "--seed", "7"]).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(matches!(output.status.code(), Some(0 | ONLY_LATE)), "{text}{errors}");
+    assert!(matches!(output.status.code(), Some(0 | ONLY_LIVENESS)), "{text}{errors}");
     assert!(text.starts_with("seed 7, 10 s: ") && text.lines().count() == 2, "{text}");
     for count in ["overlaps", "fenced violations", "lost updates"] {
         assert!(text.contains(&format!(", 0 {count},")), "{text}");

@@ -47,10 +47,10 @@ impl Routine {
         let with_share = |lease: Arc<GrantedLease>| {
             Some((lease.age_if_stale(now)?.div_duration_f64(lease.spec.terms.ttl), lease))
         };
-        let mut stale: Vec<_> = leases.into_iter().filter_map(with_share).collect();
-        stale.sort_by(|(first, _), (second, _)| second.total_cmp(first));
+        let mut ranked: Vec<_> = leases.into_iter().filter_map(with_share).collect();
+        ranked.sort_by(|(first, _), (second, _)| second.total_cmp(first));
         let mut busy = lock(&self.busy);
-        let with_shard = stale.into_iter().map(|(_, lease)| (store.shard(&lease.key), lease));
+        let with_shard = ranked.into_iter().map(|(_, lease)| (store.shard(&lease.key), lease));
         let mut batches = BTreeMap::<_, Vec<_>>::new();
         // Filtered before the limit applies, or the leases of a silent server would use it up, being the stalest.
         for (shard, lease) in with_shard.filter(|(shard, _)| !busy.contains(shard)).take(MAX_LEASES)
@@ -75,7 +75,7 @@ impl Routine {
     }
 }
 
-/// Returns for how long the ticks can stop. On a real clock, they never can, because each also starts a probe. A paused
+/// Returns the extra delay before the next tick. It is zero on a real clock, where each tick also starts a probe. A paused
 /// clock has no probes, and a test that holds a lock for a week would spend its time on ticks that find nothing to do.
 pub(super) fn rest_between_ticks(leases: &[Arc<GrantedLease>], clock: Clock) -> Duration {
     if clock != Clock::Timers {

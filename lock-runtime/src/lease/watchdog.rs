@@ -509,7 +509,8 @@ async fn tick(worker: &Arc<Worker>) {
             }
             worker.probe_is_due.notify_one();
             if !rest.is_zero() {
-                worker.agenda().is_idle = true; // a new lease may need the next tick sooner
+                // Marked as idle, so that a new lease ends this wait: its ttl may be shorter.
+                worker.agenda().is_idle = true;
                 let _ = timeout(rest, worker.resume_ticks.notified()).await;
             }
         }

@@ -98,8 +98,8 @@ async fn storm(locks: &LockManager, others: &LockManager, key: &str, (tasks, cal
 
 /// Begins `load` when the backstop of held leases is due, and checks that none of them is lost.
 async fn beside_backstops(locks: &LockManager, load: impl Future<Output = ()>) {
-    let hold = |number| locks.lock(format!("backstop:{number}")).ttl(HELD_TTL).into_future();
-    let held = try_join_all((0..HELD).map(hold)).await.unwrap();
+    let take = |number| locks.lock(format!("backstop:{number}")).ttl(HELD_TTL).into_future();
+    let held = try_join_all((0..HELD).map(take)).await.unwrap();
     // The backstop is due when 28 to 35 % of the ttl are left.
     sleep(held[0].remaining().saturating_sub(HELD_TTL * 35 / 100)).await;
     load.await;

@@ -31,8 +31,8 @@ use super::statement::{only_row, read, unexpected};
 /// The longest wait for locked rows. All other renewals on the connection wait behind it.
 const MAX_WAIT: Duration = Duration::from_millis(200);
 
-/// How often a caller's connection is asked for its backend. Once is not enough, because that request may overlap with
-/// a renewal, and get its first backend again. Without a limit, session mode would pay a request each second.
+/// The most probes that also ask a caller's connection for its backend. One is not enough: while a renewal occupies the
+/// shared backend, the caller gets its first one again. Without a limit, session mode would pay a request each second.
 const CALLER_PROBES: u8 = 5;
 
 /// Leases that share a statement, each with its index for the report.
@@ -79,7 +79,7 @@ impl Renewer {
         probed: &Connection,
         backend: i32,
     ) {
-        // The backend also changes if Pgpool-II sends reads to a standby, and there no request waits for one.
+        // Only behind a pooler. Pgpool-II also changes the backend, for reads on a standby, but no request waits there.
         if probed.is_pooled()
             && !self.needs_own.load(Ordering::Relaxed)
             && self.shares_backends(pool, probed, backend).await
@@ -89,8 +89,8 @@ impl Renewer {
         self.own_connection(Need::Ordinary); // starts connecting
     }
 
-    /// Looks for a sign of transaction mode. A busy pool changes our backend. A quiet one hands out the same backend
-    /// every time, so there, the sign is that a caller's connection gets it too.
+    /// Returns whether connections share backends. In a busy pool, our backend changes. A quiet pool hands out the same one
+    /// every time, so there, either a caller's first backend is ours now, or the caller's has changed.
     async fn shares_backends(
         &self,
         pool: &Pool<Connector>,
@@ -107,7 +107,7 @@ impl Renewer {
         if self.caller_probes.load(Ordering::Relaxed) >= CALLER_PROBES {
             return false;
         }
-        // If both connections were busy during their handshakes, each got a backend of its own. So ask again.
+        // Overlapping handshakes get different backends, so ask for the caller's current one.
         // The wait is limited, because a blocked runtime never sends the request, and would hold up all later probes.
         let limit = pool.latency().limit(Purpose::Optional);
         let Ok(Ok(of_caller)) = timeout(limit, caller.backend()).await else { return false };

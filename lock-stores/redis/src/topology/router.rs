@@ -118,8 +118,8 @@ impl Router {
                 _ if error.is(&Cause::Stale) && redirections == 0 => {
                     Some(self.connection(key).await?)
                 }
-                // The checks have refused a server that may have been the master when this connection was opened. If
-                // there is a new connection by now, its server gets a chance.
+                // The server has failed the checks, perhaps because it was demoted after we connected. Try once more if
+                // the connection has been replaced since.
                 Self::Server(_) | Self::Sentinel(..)
                     if error.find_cause::<Unfit>().is_some() && redirections == 0 =>
                 {

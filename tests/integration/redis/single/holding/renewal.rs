@@ -95,8 +95,8 @@ async fn sends_no_renewal_after_the_release() {
     let log = server.log();
     // A stall can keep all leases of one wave from being renewed.
     for wave in 0..2 {
-        // The bodies end at about the time of the backstop, which is due after 2,368 to 2,631 ms. That is so for 250 of
-        // them at least, because up to 200 get a routine renewal first.
+        // Up to 200 of the 450 leases get a routine renewal first. The others reach their backstop after 2,368 to 2,631 ms,
+        // just as their bodies end.
         let call = async |id: u64| {
             let body = async { sleep(ms(2_380 + id % 250)).await };
             locked(&locks, &format!("released-key-{wave}-{id}"), RENEWED_TTL, body).await

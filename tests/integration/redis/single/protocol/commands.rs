@@ -150,7 +150,7 @@ async fn behaves_the_same_with_resp2_and_resp3() {
         let locks = unprefixed().connect(format!("{}/{query}", server.url())).await.unwrap();
         round(&locks, "k", &log).await;
         assert!(!redis.exists("k").await.unwrap());
-        // `CLIENT LIST` would show the protocol only from Redis 7.2 on. The callers have a connection, and the watchdog.
+        // `CLIENT LIST` would show the protocol only from Redis 7.2 on. Two connections count: the callers' and the watchdog's.
         let mut hellos = log.entries();
         hellos.retain(|entry| entry.is("HELLO") && entry.args[1] == "3");
         let with_resp3: HashSet<_> = hellos.iter().map(|entry| &entry.source).collect();

@@ -41,14 +41,15 @@ async fn serves_waiters_of_one_process_in_order() {
     assert_eq!(messages.len(), WAITERS, "{messages:#?}");
     // The first holder finds out that others wait.
     assert_eq!(log.count(|entry| is_release(entry, "k")), 2 + WAITERS);
-    // The message proves the grant, so a waiter needs no further request. One that polls at that moment sends it anyway.
+    // The message proves the grant, so a waiter needs no further request. A poll can cross the message, though, so this
+    // fails only if all waiters send one.
     let entries = log.entries();
     let asks_again = |grant: &&Entry| {
         let word = grant.args[2].trim_end_matches('!');
         entries.iter().any(|entry| entry.at > grant.at && is_acquire(entry, "k") && entry.has(word))
     };
     assert!(grants.iter().filter(asks_again).count() < WAITERS, "{entries:#?}");
-    // Besides joining the queue and polling: one command to try, and one to release.
+    // Besides joining the queue and polling: one command to try and one to release, and the first holder's second release.
     let is_other =
         |entry: &Entry| !entry.from_script() && entry.has("k") && !is_acquire(entry, "k");
     assert!(log.count(is_other) <= 2 * (1 + WAITERS) + 1, "{entries:#?}");
