@@ -297,10 +297,9 @@ impl LeaseState {
             Event::NotOurs => self.lose(LossCause::Taken),
             Event::ShutDown => self.lose(LossCause::ShutDown),
             Event::RenewalFailed => {
-                // A failure is not a loss: the key may well be there. Try again after 2 to 4 % of the validity, so that
-                // about ten tries fit before the deadline, but within two seconds. A restarted cluster node refuses
-                // requests at first, and a longer delay would hide that it has lost the lock.
-                let delay = (validity(self.terms.ttl) / 50).min(ROUTINE_INTERVAL);
+                // A failure is not a loss: the key may well be there. Try again soon, after 2 to 4 % of the validity,
+                // so that about ten tries fit before the deadline.
+                let delay = validity(self.terms.ttl) / 50;
                 self.renew_at = self.renew_at.min(now + delay + self.jitter.up_to(delay));
                 Action::Nothing
             }

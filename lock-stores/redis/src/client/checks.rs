@@ -23,7 +23,7 @@ const ESSENTIAL: [&str; 4] = ["SET", "GET", "DEL", "PEXPIRE"];
 
 /// The keys of a script that runs at the start. Like the keys of a lock, they share a slot, and a user with
 /// the documented permissions may use them. A proxy needs keys to find a server.
-pub(super) const KEYS: [&str; 3] = [
+pub(crate) const KEYS: [&str; 3] = [
     "lock-runtime:fence:{start}",
     "lock-runtime:fence:{start}:queue",
     "lock-runtime:fence:{start}:waiting",

@@ -11,10 +11,13 @@ use std::time::Duration;
 use contract::StoreError;
 use contract::internal::{StoreErrorExt as _, lock};
 use futures_util::future::join_all;
+use redis::Cmd;
 use transport::Lane;
 
 use super::router::Router;
+use crate::client::checks;
 use crate::client::connection::Connection;
+use crate::client::error::Cause;
 
 /// How long a connection may be silent before it gets a `PING`. That can be rare, because a closed connection is
 /// noticed without a request. The `PING` is for a server that has vanished without closing it.
@@ -30,7 +33,7 @@ impl Monitor {
     pub(crate) async fn check(&self, router: &Router, report: impl Fn(StoreError)) -> bool {
         let connections = router.each_connection().await.into_iter();
         let mut replying = Vec::new();
-        for reply in join_all(connections.map(async |each| self.ping(&each?).await)).await {
+        for reply in join_all(connections.map(async |each| self.ping(router, &each?).await)).await {
             match reply {
                 Ok(id) => replying.push(id),
                 Err(error) => report(error),
@@ -42,13 +45,22 @@ impl Monitor {
 
     /// Returns the id of a connection if its server replies. A server that is still loading its data does not count
     /// yet, because renewals would fail there. A refusal does count: the user may lack the permission for `PING`.
-    async fn ping(&self, connection: &Connection) -> Result<usize, StoreError> {
+    async fn ping(&self, router: &Router, connection: &Connection) -> Result<usize, StoreError> {
         let id = connection.id();
         if connection.silent_for() < CHECK_INTERVAL && lock(&self.0).contains(&id) {
             return Ok(id);
         }
-        match connection.request(Lane::Renewal, redis::cmd("PING")).await {
-            Err(error) if !error.is_refused() => Err(error),
+        // A cluster node that has restarted replies to `PING`, but refuses renewals for its first seconds. It refuses any
+        // other request with a key too, and a redirection shows that this is over.
+        let request =
+            if router.is_cluster() { Cmd::exists(checks::KEYS[0]) } else { redis::cmd("PING") };
+        match connection.request(Lane::Renewal, request).await {
+            Err(error)
+                if !error.is_refused()
+                    && !matches!(error.find_cause(), Some(Cause::Moved(_) | Cause::Ask(_))) =>
+            {
+                Err(error)
+            }
             _ => Ok(id),
         }
     }
