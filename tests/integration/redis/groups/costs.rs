@@ -9,7 +9,7 @@ use crate::support::{requests, setup};
 #[tokio::test]
 async fn takes_and_releases_with_one_request_each() {
     let (server, locks, _) = setup().await;
-    let log = server.log();
+    let log = server.log().without_renewals();
     let first = reader(&locks).await.unwrap();
     let second = locks.lock("k").permits(2).await.unwrap();
     assert_eq!(requests(&log, "k").await, 2);

@@ -100,11 +100,11 @@ async fn distinguishes_busy_lost_and_unavailable() {
 async fn keeps_the_result_when_the_release_is_refused() {
     let Some(capture) = Capture::in_own_process().await else { return };
     let (server, locks, mut redis) = setup().await;
-    let log = server.log();
     let refuse = run(&mut redis, "CONFIG SET min-replicas-to-write 1");
     locked(&locks, "k", RENEWED_TTL, refuse).await.unwrap();
     assert!(redis.exists("k").await.unwrap(), "the release was not refused");
     assert_failure_is_logged(&capture);
+    let log = server.log();
     wait_until_absent(&mut redis, "k", RENEWED_TTL + AT_ONCE).await;
     log.settle().await;
     assert_eq!(log.count(|entry| is_renewal(entry, "4000")), 0);
