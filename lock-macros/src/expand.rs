@@ -28,6 +28,7 @@ use crate::keys::Keys;
 use crate::model::Lock;
 use crate::on_cancel::OnCancel;
 use crate::once::Duplicate;
+use crate::unique;
 
 // async fn pay(id: u64) -> Result<Receipt, AppError> { BODY }
 //
@@ -63,7 +64,9 @@ pub(crate) fn locked(lock: &Lock, func: &Func) -> TokenStream {
     let open_conversion = conversion::open(lock, func);
     let choose_conversion = conversion::choose(lock, func);
     let run = run(lock, func);
+    let claim = unique::claim(lock, func);
     let locked = quote_spanned! {site=>
+        #claim
         let __redis_lock_request = #request;
         #lease
         #open_conversion
@@ -335,7 +338,7 @@ fn lock_and_record(lock: &Lock, func: &Func) -> TokenStream {
         },
         Some(Duplicate::Done(_)) => quote_spanned! {site=>
             #runtime::__private::once(__redis_lock_acquired, {
-                use #runtime::__private::{ByInnerError as _, ByOutcome as _, ByResult as _, ByStatus as _};
+                use #runtime::__private::{ByInnerError as _, ByNesting as _, ByOutcome as _, ByResult as _, ByStatus as _};
                 #runtime::__private::SuccessProbe(#probe).#success()
             }, {
                 use #runtime::__private::{OfActix as _, OfAxum as _, OfNoFramework as _};

@@ -221,6 +221,15 @@ pub(crate) fn mentions(tokens: TokenStream, name: &Ident) -> bool {
     })
 }
 
+/// Returns whether `tokens` use `name`, as an identifier or as a placeholder of a key's template or of `format!`.
+pub(crate) fn mentions_in_key(tokens: &TokenStream, name: &Ident) -> bool {
+    let written = tokens.to_string();
+    let is_placeholder = [('<', '>'), ('<', '.'), ('<', ':'), ('{', '}'), ('{', ':')]
+        .iter()
+        .any(|(start, end)| written.contains(&format!("{start}{name}{end}")));
+    is_placeholder || mentions(tokens.clone(), name)
+}
+
 /// Returns whether `name` occurs in `code`, other than after `.` or `::`. A field or a function
 /// may have the name of a parameter.
 pub(crate) fn uses_variable(code: &Group, name: &Ident) -> bool {

@@ -45,6 +45,7 @@ mod properties;
 mod suggest;
 mod template;
 mod times;
+mod unique;
 
 use proc_macro2::TokenStream;
 use syn::parse2;
@@ -172,7 +173,8 @@ use crate::model::Lock;
 /// # Once
 ///
 /// With `once`, the store remembers that the body has returned `Ok`. Later calls with the same key
-/// skip the body, and return the value of `done`.
+/// skip the body, and return the value of `done`. The record belongs to the key, so it is a compile
+/// error if two functions of a crate have `once` and the same template.
 ///
 /// ```
 /// # use lock_runtime::{LockError, LockManager, redis_lock};
@@ -344,9 +346,9 @@ use crate::model::Lock;
 /// - Add a `max_hold`, because a timeout of the caller no longer ends a body that hangs.
 /// - The body and its result have to be `Send`, and all parameters move into the task. A parameter may
 ///   be a reference only if it is `&'static`, or if only the arguments of the attribute use it.
-/// - The task has the caller's span and scoped manager, but no other task-local values.
-/// - Under another lock, in a job or in a leader, the call fails with `LockError::InvalidOption`, because
-///   its body could outlive the outer lock. Write `"stop"` there, or spawn the call.
+/// - The task has the caller's span, tracing subscriber and manager, but no other task-local values.
+/// - Under another lock, in a job or in a leader, the body keeps the outer locks until it has ended. If
+///   one of them is lost, the body is stopped, unless it has `on_loss = "finish"`.
 ///
 /// # Finishing after a loss
 ///
@@ -441,6 +443,13 @@ pub fn key_template(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
         Ok(expand::template(&template::parse_with_variables(&template)?, &runtime))
     });
     key.unwrap_or_else(expand::rejected_expression).into()
+}
+
+/// Expands the call that `unique::claim` has generated.
+#[doc(hidden)]
+#[proc_macro]
+pub fn claim_key(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
+    unique::definition(input).unwrap_or_default().into()
 }
 
 /// Parses, checks and expands one use of the attribute. An error comes with the function, because

@@ -5,11 +5,11 @@
 
 use syn::ext::IdentExt as _;
 use syn::visit_mut::{self, VisitMut};
-use syn::{Expr, FnArg, Pat, PatRest, Result};
+use syn::{FnArg, Pat, PatRest, Result};
 
 use crate::args::{Args, ungroup};
 use crate::errors::{all, both, refuse};
-use crate::func::{Func, Param, mentions};
+use crate::func::{Func, Param, mentions_in_key};
 use crate::on_loss::is_string;
 
 /// What becomes of a running body when its caller is dropped.
@@ -19,8 +19,9 @@ pub(crate) enum OnCancel {
     Finish,
 }
 
-const CHOICES: &str = "write `on_cancel = \"finish\"` to run the body to its end in a task of its own, \
-                       or `on_cancel = \"stop\"` if it may be stopped half way";
+const CHOICES: &str = "write `on_cancel = \"finish\"` to run the body to its end in a task of its own, where it sees \
+                       none of your task-local values; or write `on_cancel = \"stop\"`, and put `RunToEnd` around the \
+                       handler unless the body may be stopped half way";
 
 impl OnCancel {
     pub(crate) fn check(args: &Args, func: &Func) -> Result<Self> {
@@ -28,8 +29,7 @@ impl OnCancel {
             None => require_if_harmful(args).map(|()| Self::Stop),
             Some(value) if is_string(value, "stop") => Ok(Self::Stop),
             Some(value) if is_string(value, "finish") => {
-                let params = both(without_borrows(args, func), without_wildcards(func));
-                both(is_nearest_to_fn(value, func), params).map(|_| Self::Finish)
+                both(without_borrows(args, func), without_wildcards(func)).map(|_| Self::Finish)
             }
             Some(value) => refuse(value, "`on_cancel` must be \"stop\" or \"finish\"", CHOICES),
         }
@@ -51,29 +51,11 @@ fn require_if_harmful(args: &Args) -> Result<()> {
     refuse(cause, wrong, CHOICES)
 }
 
-/// An attribute below this one runs outside it, so each call would be refused as nested.
-fn is_nearest_to_fn(value: &Expr, func: &Func) -> Result<()> {
-    if func.locks_below().next().is_none() {
-        return Ok(());
-    }
-    refuse(
-        value,
-        "this body could outlive the lock of the `#[redis_lock]` below",
-        "move `on_cancel = \"finish\"` to the attribute nearest to `fn`, which covers both locks, and write \"stop\" here",
-    )
-}
-
 /// Rejects a borrowed parameter, unless only the arguments of the attribute use it. Those are evaluated before the task
 /// starts. Even a parameter that nothing uses may stand for something that has to last, as a `&MutexGuard` does.
 fn without_borrows(args: &Args, func: &Func) -> Result<()> {
-    let written = args.tokens.to_string();
     let is_for_attribute = |param: &Param| {
-        let name = param.ident.unraw();
-        // In a key's template, or in the text of `format!`.
-        let is_placeholder = [('<', '>'), ('<', '.'), ('<', ':'), ('{', '}'), ('{', ':')]
-            .iter()
-            .any(|(start, end)| written.contains(&format!("{start}{name}{end}")));
-        (is_placeholder || mentions(args.tokens.clone(), &name)) && !func.body_uses(param)
+        mentions_in_key(&args.tokens, &param.ident.unraw()) && !func.body_uses(param)
     };
     let borrowed = func.params().into_iter().filter(|it| it.needs_caller && !is_for_attribute(it));
     let refusal = |param: Param| {

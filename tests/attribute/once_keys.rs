@@ -99,3 +99,35 @@ async fn checks_no_key_of_a_job() {
         assert_eq!(runs, 1);
     }
 }
+
+#[tokio::test]
+async fn shares_a_record_through_the_key_macro() {
+    #[redis_lock(key = "shared:<id>", ttl = "5s", once = "1h", done = Ok(false), on_cancel = "stop")]
+    async fn first(id: u64) -> Result<bool, LockError> {
+        Ok(true)
+    }
+    #[redis_lock(key = lock_runtime::key!("shared:<id>"), ttl = "5s", once = "1h", done = Ok(false), on_cancel = "stop")]
+    async fn second(id: u64) -> Result<bool, LockError> {
+        Ok(true)
+    }
+
+    let locks = LockManager::in_memory();
+    assert!(locks.scope(first(7)).await.unwrap());
+    assert!(!locks.scope(second(7)).await.unwrap());
+}
+
+#[tokio::test]
+async fn accepts_one_template_under_opposite_cfgs() {
+    #[cfg(unix)]
+    #[redis_lock(key = "system:<id>", ttl = "5s", once = "1h", done = Ok(false), on_cancel = "stop")]
+    async fn by_system(id: u64) -> Result<bool, LockError> {
+        Ok(true)
+    }
+    #[redis_lock(key = "system:<id>", ttl = "5s", once = "1h", done = Ok(false), on_cancel = "stop")]
+    #[cfg(not(unix))]
+    async fn by_system(id: u64) -> Result<bool, LockError> {
+        Ok(true)
+    }
+
+    assert!(LockManager::in_memory().scope(by_system(7)).await.unwrap());
+}

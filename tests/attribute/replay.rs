@@ -2,7 +2,7 @@
 
 use std::future::ready;
 
-use lock_runtime::{LockError, redis_lock};
+use lock_runtime::{LockError, key, redis_lock};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
@@ -38,12 +38,12 @@ async fn cached<T: Serialize + DeserializeOwned>(name: &str, value: T) -> Result
     Ok(value)
 }
 
-#[redis_lock(key = "cached:<name>", ttl = "30s", once = "1d", replay, done = Ok(ready(name.len()).await), on_cancel = "stop")]
+#[redis_lock(key = key!("cached:<name>"), ttl = "30s", once = "1d", replay, done = Ok(ready(name.len()).await), on_cancel = "stop")]
 async fn cached_or_length(name: &str) -> Result<usize, LockError> {
     Ok(0)
 }
 
-#[redis_lock(key = "cached:<name>", ttl = "30s", once = "1d", done = Ok(false), on_cancel = "stop")]
+#[redis_lock(key = key!("cached:<name>"), ttl = "30s", once = "1d", done = Ok(false), on_cancel = "stop")]
 async fn without_replay(name: &str) -> Result<bool, LockError> {
     Ok(true)
 }

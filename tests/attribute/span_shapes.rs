@@ -130,20 +130,20 @@ shapes! {
 shapes! {
     result_above, id,
     #[instrument(name = "pay", skip_all, fields(id = id), ret, err)]
-    #[redis_lock(key = "pay:<id>", ttl = "1h", once = "1d", done = Ok(0), on_cancel = "stop")],
+    #[redis_lock(key = lock_runtime::key!("pay:<id>"), ttl = "1h", once = "1d", done = Ok(0), on_cancel = "stop")],
     ["paid", "return"], []
 }
 
 shapes! {
     result_below, id,
-    #[redis_lock(key = "pay:<id>", ttl = "1h", once = "1d", done = Ok(0), on_cancel = "stop")]
+    #[redis_lock(key = lock_runtime::key!("pay:<id>"), ttl = "1h", once = "1d", done = Ok(0), on_cancel = "stop")]
     #[instrument(name = "pay", skip_all, fields(id = id), ret, err)],
     ["acquired", "paid", "released", "return"], ["busy", "error"]
 }
 
 shapes! {
     between_two_locks, id,
-    #[redis_lock(key = "pay:<id>", ttl = "1h", once = "1d", replay, or_else = Err, on_cancel = "stop")]
+    #[redis_lock(key = lock_runtime::key!("pay:<id>"), ttl = "1h", once = "1d", replay, or_else = Err, on_cancel = "stop")]
     #[instrument(name = "pay", skip_all, fields(id = id), err)]
     #[redis_lock(keys = ["outer:<id>"], ttl = "1h", lease = _held)],
     ["acquired", "paid", "released"], ["busy", "error"]

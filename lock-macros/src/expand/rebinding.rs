@@ -7,7 +7,7 @@ use proc_macro2::{Delimiter, Group, Ident, Span, TokenStream, TokenTree};
 use quote::quote_spanned;
 use syn::ext::IdentExt as _;
 
-use crate::func::mentions;
+use crate::func::mentions_in_key;
 
 /// Adds `let _ = id;` after each such `let id = id;`, if `generated` contains that name.
 ///
@@ -33,7 +33,7 @@ fn marked(group: &Group, is_async_block: bool, generated: &TokenStream) -> Optio
         tokens.push(token);
         if is_async_block
             && let Some(name) = rebound_name(&tokens)
-            && mentions(generated.clone(), &name.unraw())
+            && mentions_in_key(generated, &name.unraw())
         {
             let cfgs = attributes_of_binding(&tokens);
             let mention = quote_spanned!(Span::mixed_site()=> #(#cfgs)* let _ = #name;);

@@ -12,7 +12,7 @@ pub use contract::Key;
 use contract::internal::KeyExt as _;
 pub use contract::internal::KeyParts;
 #[cfg(feature = "macros")]
-pub use lock_macros::key_template;
+pub use lock_macros::{claim_key, key_template};
 
 pub use crate::attribute::conversion::{Conversion, Opaque, ToResponse, ToSame};
 pub use crate::attribute::finish::{finish_on_cancel, movable, run_in_own_task};
@@ -25,7 +25,7 @@ pub use crate::attribute::replay::{ByEquality, Requested, WithoutEquality, repla
 pub use crate::attribute::run::OnFailure;
 use crate::attribute::run::{Acquiring, Run};
 pub use crate::attribute::success::{
-    ByInnerError, ByOutcome, ByResult, ByStatus, Success, SuccessProbe,
+    ByInnerError, ByNesting, ByOutcome, ByResult, ByStatus, Success, SuccessProbe,
 };
 use crate::error::LockError;
 use crate::guard::LockGuard;

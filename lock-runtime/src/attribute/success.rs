@@ -3,7 +3,7 @@
 //! A wrong "yes" loses work: the sender of a webhook repeats it after a 503, and the repetition would be skipped as a
 //! duplicate. So an error status counts as a failure even inside `Ok`.
 //!
-//! Four traits have the same method. Rust tries the receivers `self`, `&self` and `&mut self` in this order, first on a
+//! Five traits have the same method. Rust tries the receivers `self`, `&self` and `&mut self` in this order, first on a
 //! [`SuccessProbe`] and then on the [`Probe`] that it dereferences to. So it picks the first trait in this file that
 //! fits the return type. [`hidden_status`](super::hidden_status) refuses the responses that none of them can judge.
 
@@ -51,8 +51,7 @@ impl<T: HasStatus<S>, E, S> ByStatus<Result<T, E>, S> for SuccessProbe<Result<T,
     }
 }
 
-/// A `Result` with another one inside, whose error is a response. Any other inner error, such as a declined card, is
-/// an outcome of work that is done.
+/// A `Result` with another one inside, whose error is a response.
 pub trait ByInnerError<R, Status> {
     /// Either `Err` is a failure.
     fn success(&self) -> Success<R>;
@@ -66,6 +65,29 @@ impl<T, I: HasStatus<S>, E, S> ByInnerError<Nested<T, I, E>, S> for SuccessProbe
         Success { is_success, unread: Some(type_name::<T>()) }
     }
 }
+
+/// Any other `Result` with another one inside. Its inner error may be a declined card, which must not be tried again, or
+/// an outage, which must. Either guess would be wrong for some functions.
+pub trait ByNesting<R> {
+    /// Does not compile.
+    fn success(&mut self) -> Success<R>
+    where
+        R: Unambiguous,
+    {
+        Success { is_success: |_| false, unread: None }
+    }
+}
+
+impl<T, I, E> ByNesting<Nested<T, I, E>> for SuccessProbe<Nested<T, I, E>> {}
+
+/// Implemented for no type.
+#[diagnostic::on_unimplemented(
+    message = "`once` cannot tell whether `Ok(Err(_))` is a success",
+    label = "this has a `Result` inside a `Result`",
+    note = "return a failure that should be retried as the outer `Err`, and a final outcome, such as a declined card, as a variant of an enum",
+    note = "in async-graphql, write the return type out as `Result<T, E>`, because `#[Object]` wraps an alias in another `Ok`"
+)]
+pub trait Unambiguous {}
 
 /// Any other `Result`.
 pub trait ByResult<R> {

@@ -307,6 +307,27 @@ async fn binds_the_lease_above_debug_handler() {
     assert_eq!(checked(State(LockManager::in_memory()), "7".to_owned()).await.unwrap(), "7");
 }
 
+// `debug_handler` copies the body of a function that returns `impl Trait`, and a copy is no second function with its key.
+#[redis_lock(key = "above:<id>", ttl = "5s", once = "1h", done = Ok("again"), on_cancel = "stop")]
+#[axum::debug_handler]
+async fn once_above(id: String) -> Result<impl IntoResponse, LockError> {
+    Ok("first")
+}
+
+#[axum::debug_handler]
+#[redis_lock(key = "below:<id>", ttl = "5s", once = "1h", done = Ok("again"), on_cancel = "stop")]
+async fn once_below(id: String) -> Result<impl IntoResponse, LockError> {
+    Ok("first")
+}
+
+#[tokio::test]
+async fn accepts_once_in_a_function_that_debug_handler_copies() {
+    let locks = LockManager::in_memory();
+    locks.scope(once_above("7".to_owned())).await.unwrap();
+    locks.scope(once_below("7".to_owned())).await.unwrap();
+    assert_eq!(locks.records("").await.unwrap().len(), 2);
+}
+
 /// A web server drops the future of the handler when its client disconnects.
 #[tokio::test]
 async fn frees_the_lock_when_the_client_disconnects() {

@@ -104,18 +104,6 @@ async fn records_no_error_in_a_nested_result() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn records_a_nested_error_that_is_no_response() {
-    #[redis_lock(key = "charge", ttl = "30s", once = "1h", done = Ok(Ok(())), on_cancel = "stop")]
-    async fn charge() -> Reply<Result<(), String>> {
-        Ok(Err("the card was declined".to_owned()))
-    }
-
-    let locks = LockManager::in_memory();
-    assert!(locks.scope(charge()).await.unwrap().is_err());
-    assert!(locks.record("charge").await.unwrap().is_some());
-}
-
-#[tokio::test(start_paused = true)]
 async fn converts_done_and_or_else_like_the_body() {
     #[redis_lock(key = A, ttl = "30s", once = "1h", done = Err(StatusCode::GONE), on_cancel = "stop")]
     async fn refuses(name: &str) -> Result<impl IntoResponse, StatusCode> {
@@ -146,7 +134,7 @@ async fn converts_done_and_or_else_like_the_body() {
 #[tokio::test(start_paused = true)]
 async fn refuses_a_hidden_status_above_another_done() {
     #[redis_lock(key = "b", ttl = "30s", once = "1h", done = Ok(reply(StatusCode::ACCEPTED)), on_cancel = "stop")]
-    #[redis_lock(key = "c", ttl = "30s", once = "1h", done = Ok(reply(StatusCode::GONE)), on_cancel = "stop")]
+    #[redis_lock(key = "d", ttl = "30s", once = "1h", done = Ok(reply(StatusCode::GONE)), on_cancel = "stop")]
     async fn fails() -> Reply<impl IntoResponse> {
         Ok(reply(StatusCode::SERVICE_UNAVAILABLE))
     }

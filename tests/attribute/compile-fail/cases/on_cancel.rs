@@ -31,12 +31,6 @@ async fn leaves_a_parameter_without_a_name(_: std::fs::File) -> Result<(), LockE
 }
 
 #[redis_lock(key = "a", ttl = "5s", on_cancel = "finish")]
-#[redis_lock(key = "b", ttl = "5s")]
-async fn finishes_inside_another_lock() -> Result<(), LockError> {
-    Ok(())
-}
-
-#[redis_lock(key = "a", ttl = "5s", on_cancel = "finish")]
 async fn is_not_send(count: Rc<u64>) -> Result<u64, LockError> {
     Ok(*count)
 }

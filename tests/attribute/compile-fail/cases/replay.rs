@@ -22,7 +22,7 @@ async fn returns_a_type_without_serde() -> Result<Receipt, LockError> {
     Ok(Receipt)
 }
 
-#[redis_lock(key = "a", ttl = "5s", once = "1d", replay, or_else = |_| 0, on_cancel = "stop")]
+#[redis_lock(key = "b", ttl = "5s", once = "1d", replay, or_else = |_| 0, on_cancel = "stop")]
 async fn returns_no_result() -> u64 {
     1
 }
