@@ -5,9 +5,11 @@
 //!
 //! [`work`] polls work under the lease, and stops it at a loss. [`release`] ends the hold, awaited or on drop, and
 //! [`stream`] holds the lock for a streamed response. [`held`] keeps the guards of a call that still lacks some keys.
+//! [`enclosing`] carries the locks around a call over to a body that runs in a task of its own.
 //!
 //! A guard never relies on the watchdog to learn that time is up: it reads the clock before each poll of the work.
 
+pub(crate) mod enclosing;
 pub(crate) mod held;
 mod release;
 mod stream;
@@ -138,6 +140,11 @@ impl LockGuard {
     pub(crate) fn is_kept_by_store(&self) -> bool {
         matches!(self.lease.loss(), None | Some(LossCause::MaxHold | LossCause::ShutDown))
             && !self.lease.is_overdue()
+    }
+
+    /// Waits until the bodies with `on_cancel = "finish"` that have begun under this guard have ended.
+    pub(crate) async fn inner_bodies_ended(&self) {
+        self.lease.keeper.bodies_ended().await;
     }
 
     fn others(&self) -> &[Self] {
@@ -331,17 +338,7 @@ impl LockGuard {
         // First, so that the work is recorded even if the application's `Serialize` panics.
         self.mark_done();
         let Some(keep) = self.lease.spec.once else { return };
-        let value = if self.lease.spec.replays {
-            encode()
-        } else {
-            Err("the lock was requested without `.replay()`".to_owned())
-        };
-        match value {
-            Ok(value) => self.lease.set_owed_record(Some(Record::new(keep, Some(value)))),
-            Err(error) => {
-                tracing::error!(key = %self.key().logged(), error, "the work is recorded without its result");
-            }
-        }
+        self.lease.set_owed_record(Some(Record::new(keep, self.lease.record_value(encode))));
     }
 
     /// How long the lease lasts from now if no further renewal is confirmed; zero when it is lost.

@@ -12,12 +12,14 @@
 //! | [`watchdog`], [`schedule`] | the manager's thread, and its list of which lease is due when |
 //! | [`routine`] | chooses the leases that the thread renews each second, long before they are due |
 //! | [`backlog`], [`release`] | releases that no caller waits for, on the same thread |
-//! | [`reentry`] | detects a call that would wait for its own lock |
+//! | [`reentry`] | lists the locks around a call, which must not wait for one of them |
+//! | [`keeper`] | keeps those locks for a body that outlives its caller |
 //!
 //! This file has [`Lease`], the read-only view that applications get.
 
 mod backlog;
 pub(crate) mod granted;
+pub(crate) mod keeper;
 pub(crate) mod reentry;
 pub(crate) mod release;
 pub(crate) mod renewal;

@@ -21,7 +21,7 @@ mod check;
 pub(crate) mod duplicates;
 pub(crate) mod hot;
 pub(crate) mod inspect;
-mod installed;
+pub(crate) mod installed;
 pub(crate) mod shutdown;
 mod try_budget;
 mod turns;

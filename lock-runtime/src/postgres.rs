@@ -32,6 +32,8 @@
 //! }
 //! ```
 //!
+//! In a function with `once`, [`mark_done`] takes the place of `hold`, and makes the record a part of the transaction.
+//!
 //! # A transaction that never ends keeps the lock
 //!
 //! Not even [`force_release`](crate::LockManager::force_release) frees it; errors and
@@ -40,7 +42,7 @@
 //!
 //! # Other drivers
 //!
-//! [`hold_sqlx!`] does the same in a transaction of sqlx.
+//! [`hold_sqlx!`] and [`mark_done_sqlx!`] do the same in a transaction of sqlx.
 //!
 //! For any other driver, [`HOLD`] is the statement for one key. Its parameters are `lease.key().as_str()` and the
 //! text of `lease.token()`. It raises an exception with the code `LK001` if the lock is no longer held.
@@ -51,18 +53,21 @@
 //! may not do that, an owner of the database runs [`SCHEMA`], and
 //! `GRANT USAGE ON SCHEMA lock_runtime TO app`.
 
-use std::error::Error;
-use std::sync::Arc;
+mod sqlx;
+mod statement;
 
-use contract::internal::{KeyExt as _, StoreErrorExt as _};
-use contract::{Key, Limit, StoreError};
-use lock_runtime_postgres::GRANT_ADVICE;
 use tokio_postgres::Transaction;
-use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
-use crate::error::{LockError, LossCause, Step};
+#[doc(hidden)]
+pub use self::statement::Statement;
+#[cfg(feature = "serde")]
+#[doc(inline)]
+pub use crate::__mark_done_with_sqlx as mark_done_with_sqlx;
+use crate::error::LockError;
 use crate::lease::Lease;
+#[doc(inline)]
+pub use crate::{__hold_sqlx as hold_sqlx, __mark_done_sqlx as mark_done_sqlx};
 
 /// The SQL that creates or upgrades the schema `lock_runtime`, with the tables and functions that keep the locks.
 ///
@@ -71,10 +76,7 @@ use crate::lease::Lease;
 pub const SCHEMA: &str = lock_runtime_postgres::SCHEMA;
 
 /// The statement of [`hold`], with the key and the token of the lease as parameters.
-pub const HOLD: &str = "SELECT lock_runtime.hold($1, $2)";
-
-/// The code of the exception that [`HOLD`] raises.
-const LOST: &str = "LK001";
+pub const HOLD: &str = statement::HOLD;
 
 /// Makes a transaction fail unless the lock is held, and keeps the next holder from starting until the
 /// transaction has ended. Call it before all other statements. It covers all keys of the lease, with a round trip
@@ -108,134 +110,91 @@ const LOST: &str = "LK001";
 ///
 /// If the future is dropped, the statement may still run. The transaction then keeps the lock until it ends.
 pub async fn hold(transaction: &Transaction<'_>, lease: &Lease) -> Result<(), LockError> {
-    for hold in Hold::all(lease)? {
-        let parameters = [(&hold.key.as_str() as _, Type::TEXT), (&hold.token as _, Type::TEXT)];
-        if let Err(error) = transaction.query_typed(HOLD, &parameters).await {
-            return Err(hold.failed(error.code().map(|code| code.code().to_owned()), error));
+    execute(transaction, Statement::hold(lease)?).await
+}
+
+/// Does what [`hold`] does, and writes the record of [`once`](crate::LockRequest::once) in the same statement. The record
+/// then commits with the work or not at all, so no crash can make the work run twice.
+///
+/// ```no_run
+/// # use lock_runtime::{postgres, redis_lock};
+/// # use tokio_postgres::Client;
+/// # type Error = Box<dyn std::error::Error + Send + Sync>;
+/// #[redis_lock(key = "transfer:<id>", ttl = "30s", once = "7d", done = Ok(()), on_cancel = "stop", lease = lease)]
+/// async fn book(database: &mut Client, id: i64) -> Result<(), Error> {
+///     let transaction = database.transaction().await?;
+///     postgres::mark_done(&transaction, &lease).await?;
+///     transaction.execute("INSERT INTO booking VALUES ($1)", &[&id]).await?;
+///     Ok(transaction.commit().await?)
+/// }
+/// ```
+///
+/// It may be any statement of the transaction, also the last. After a commit, the record stands even if the body then
+/// fails. After a rollback, there is no record, unless the body then returns `Ok`. So commit before the body returns.
+///
+/// # Errors
+///
+/// Those of [`hold`], and [`LockError::InvalidOption`] for a lease without `once`. The same for one with `replay`, whose
+/// duplicates would find the record before it has its result: call `mark_done_with` there.
+///
+/// # Cancel safety
+///
+/// As for [`hold`].
+pub async fn mark_done(transaction: &Transaction<'_>, lease: &Lease) -> Result<(), LockError> {
+    execute(transaction, Statement::mark_done(lease)?).await
+}
+
+/// Does what [`mark_done`] does, and also records the result for the duplicates of a call with
+/// [`replay`](crate::LockRequest::replay). Pass the value that the function will return in `Ok`.
+///
+/// ```no_run
+/// # use lock_runtime::{postgres, redis_lock};
+/// # use tokio_postgres::Client;
+/// # type Error = Box<dyn std::error::Error + Send + Sync>;
+/// #[redis_lock(key = "invoice:<order>", ttl = "30s", once = "7d", replay, on_cancel = "stop", lease = lease)]
+/// async fn invoice(database: &mut Client, order: i64) -> Result<i64, Error> {
+///     let transaction = database.transaction().await?;
+///     let insert = "INSERT INTO invoice (order_id) VALUES ($1) RETURNING number";
+///     let number: i64 = transaction.query_one(insert, &[&order]).await?.get(0);
+///     postgres::mark_done_with(&transaction, &lease, &number).await?;
+///     transaction.commit().await?;
+///     Ok(number)
+/// }
+/// ```
+///
+/// As with [`LockGuard::mark_done_with`](crate::LockGuard::mark_done_with), a result that cannot be stored is logged as an
+/// error, and the work is recorded without it.
+///
+/// # Errors
+///
+/// Those of [`hold`], and [`LockError::InvalidOption`] for a lease without `once`.
+///
+/// # Cancel safety
+///
+/// As for [`hold`].
+#[cfg(feature = "serde")]
+pub async fn mark_done_with<T: serde::Serialize + ?Sized>(
+    transaction: &Transaction<'_>,
+    lease: &Lease,
+    result: &T,
+) -> Result<(), LockError> {
+    execute(transaction, Statement::mark_done_with(lease, result)?).await
+}
+
+async fn execute(
+    transaction: &Transaction<'_>,
+    statements: Vec<Statement>,
+) -> Result<(), LockError> {
+    for statement in statements {
+        let parameters = [
+            (&statement.key.as_str() as _, Type::TEXT),
+            (&statement.token as _, Type::TEXT),
+            (&statement.keep_ms as _, Type::INT8),
+            (&statement.result() as _, Type::BYTEA),
+        ];
+        if let Err(error) = transaction.query_typed(statement.sql, &parameters).await {
+            return Err(statement.failed(error.code().map(|code| code.code().to_owned()), error));
         }
     }
     Ok(())
-}
-
-/// Does what [`hold`] does, in a `&mut sqlx::Transaction<'_, Postgres>`. As a macro, it uses the application's own
-/// version of sqlx, 0.8.6 or later. Earlier ones leave a prepared statement on the server at each call.
-///
-/// ```ignore
-/// let mut transaction = pool.begin().await?;
-/// postgres::hold_sqlx!(&mut transaction, &lease).await?;
-/// ```
-#[doc(inline)]
-pub use crate::__hold_sqlx as hold_sqlx;
-
-#[doc(hidden)]
-#[macro_export]
-macro_rules! __hold_sqlx {
-    ($transaction:expr, $lease:expr $(,)?) => {{
-        let transaction: &mut ::sqlx::Transaction<'_, ::sqlx::Postgres> = $transaction;
-        let holds = $crate::postgres::Hold::all($lease);
-        async move {
-            for hold in holds? {
-                // A statement that sqlx keeps prepared would not work through a pooler.
-                let query = ::sqlx::query($crate::postgres::HOLD).persistent(false);
-                let query = query.bind(hold.key.as_str()).bind(&hold.token);
-                query.execute(&mut **transaction).await.map_err(|error| {
-                    let code = error.as_database_error().and_then(|error| error.code());
-                    hold.failed(code.map(::std::borrow::Cow::into_owned), error)
-                })?;
-            }
-            ::core::result::Result::<(), $crate::LockError>::Ok(())
-        }
-    }};
-}
-
-/// The parameters of [`HOLD`] for one key. Public only for [`hold_sqlx!`].
-#[doc(hidden)]
-#[derive(Debug)]
-pub struct Hold {
-    pub key: Key,
-    pub token: String,
-    store: Arc<str>,
-}
-
-impl Hold {
-    /// Returns the parameters for each key of a lease, in the order of the keys.
-    ///
-    /// # Errors
-    ///
-    /// If the lease has not begun, allows other holders, is `hot`, or is not kept in PostgreSQL.
-    pub fn all(lease: &Lease) -> Result<Vec<Self>, LockError> {
-        let key = lease.key().clone();
-        // All keys of a lease have the same store and the same limit, so the first stands for all.
-        let Some(first) = lease.grants().next() else {
-            return Err(LockError::Lost { key, cause: LossCause::Released });
-        };
-        // In the next two cases, no row has the lease's token, so `HOLD` would report a lock that is held as lost.
-        let store = first.store();
-        if !store.starts_with("postgres://") {
-            let reason = format!(
-                "`postgres::hold` needs a lock in the database of the transaction, but this one is kept in {store}; \
-                 keep the locks in PostgreSQL, or use a fence"
-            );
-            return Err(logged(LockError::invalid_option(key, reason)));
-        }
-        if first.spec.limit != Limit::ONE {
-            let reason = "`postgres::hold` needs a single holder; remove `permits` or `shared`";
-            return Err(logged(LockError::invalid_option(key, reason)));
-        }
-        // The next call of a run would begin without asking the database, and so beside a transaction that is still
-        // open.
-        if first.spec.is_hot {
-            let reason = "`postgres::hold` needs a grant of the call's own; remove `hot`";
-            return Err(logged(LockError::invalid_option(key, reason)));
-        }
-        let holds = lease.grants().map(|grant| Self {
-            key: grant.key.clone(),
-            token: grant.token.to_string(),
-            store: Arc::clone(store),
-        });
-        Ok(holds.collect())
-    }
-
-    /// Converts the error of a driver, given its SQLSTATE as `code`.
-    pub fn failed(
-        &self,
-        code: Option<String>,
-        error: impl Error + Send + Sync + 'static,
-    ) -> LockError {
-        let key = self.key.clone();
-        let store = Arc::clone(&self.store);
-        let source = match code.map(|code| SqlState::from_code(&code)) {
-            Some(code) if code.code() == LOST => {
-                return LockError::Lost { key, cause: LossCause::Taken };
-            }
-            Some(SqlState::INVALID_SCHEMA_NAME | SqlState::UNDEFINED_FUNCTION) => {
-                let reason = format!(
-                    "`postgres::hold` needs a transaction in the database of the lock, {store}, but this one is in a \
-                     database without the schema `lock_runtime`"
-                );
-                return logged(LockError::invalid_option(key, reason));
-            }
-            Some(SqlState::INSUFFICIENT_PRIVILEGE) => StoreError::refused(format!(
-                "the user of the transaction lacks a privilege{GRANT_ADVICE}"
-            )),
-            Some(SqlState::READ_ONLY_SQL_TRANSACTION) => {
-                StoreError::refused("the transaction is read-only, so it cannot keep a lock")
-            }
-            _ => StoreError::Unknown(error.into()),
-        };
-        let is_refused = source.is_refused();
-        let error = LockError::Unavailable { key: Some(key), step: Step::Hold, store, source };
-        if is_refused { logged(error) } else { error }
-    }
-}
-
-/// Logs an error that only a change of the program or its set-up can cure, and returns it. A web handler turns it into a
-/// bare 500, so the log is the only place that shows the reason.
-fn logged(error: LockError) -> LockError {
-    tracing::warn!(
-        key = error.key().map(|key| tracing::field::display(key.logged())),
-        %error,
-        "the transaction cannot keep the lock"
-    );
-    error
 }

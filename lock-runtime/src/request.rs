@@ -472,6 +472,11 @@ impl LockRequest {
         self
     }
 
+    pub(crate) fn in_own_task(mut self) -> Self {
+        self.0.spec.has_own_task = true;
+        self
+    }
+
     /// Logs a failure only at the level `debug`, for a caller that keeps retrying and logs its own warning.
     pub(crate) fn quiet(mut self) -> Self {
         self.0.is_quiet = true;

@@ -4,9 +4,9 @@ use std::future::pending;
 use std::panic::resume_unwind;
 
 use tokio::task::{JoinError, JoinHandle};
-use tracing::Instrument as _;
 
 use crate::manager::LockManager;
+use crate::manager::installed::in_current_context;
 
 /// Runs each request to its end, even if the client disconnects: a tower layer (with the `tower` or `axum` feature),
 /// and a middleware of actix-web (with the `actix-web` feature).
@@ -20,8 +20,8 @@ use crate::manager::LockManager;
 /// App::new().service(pay).wrap(RunToEnd::new(&locks))
 /// ```
 ///
-/// The request runs in a separate task, with the current span and the [scoped](LockManager::scope) manager, but
-/// without other task-local values. It ends with the response; a streamed body still ends with its connection.
+/// The request runs in a separate task, with the current span, tracing subscriber and [scoped](LockManager::scope) manager,
+/// but without other task-local values. It ends with the response; a streamed body still ends with its connection.
 ///
 /// # Outer layers no longer stop the handler
 ///
@@ -102,8 +102,7 @@ impl RunToEnd {
 
     /// Prepares a handler for a separate task.
     fn detach<F: Future>(&self, handler: F) -> impl Future<Output = F::Output> + use<F> {
-        let handler = LockManager::in_current_scope(handler).in_current_span();
-        self.manager.activity().add_handler(handler)
+        self.manager.activity().add_handler(in_current_context(handler))
     }
 }
 

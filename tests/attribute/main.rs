@@ -14,6 +14,7 @@ mod keys;
 mod lints;
 mod macros;
 mod managers;
+mod nested;
 mod on_cancel;
 mod on_loss;
 mod once;

@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use lock_runtime::testing::TestStore;
 use lock_runtime::{LockError, LockManager, LossCause, redis_lock};
@@ -129,35 +129,6 @@ async fn covers_the_locks_inside_it() {
     hang_up(&locks, stacked()).await;
     locks.shutdown_within(SECOND * 9).await;
     assert_eq!((locks.stats().granted, locks.stats().held, locks.stats().lost), (2, 0, 0));
-}
-
-#[tokio::test(start_paused = true)]
-async fn refuses_a_call_under_another_lock() {
-    fn assert_refused(result: Result<u32, LockError>, outer: &str) {
-        let Err(LockError::InvalidOption { reason, .. }) = result else { panic!("{result:?}") };
-        let parts = [outer, "`on_cancel = \"stop\"`", "`tokio::spawn(locks.scope(…))`"];
-        assert!(parts.iter().all(|part| reason.contains(part)), "{reason}");
-    }
-
-    let (locks, charges) = (LockManager::in_memory(), Charges::default());
-    let call = || locks.scope(pay(charges.clone(), 7));
-    let guard = locks.lock("import").await.unwrap();
-    assert_refused(guard.run(call()).await.unwrap(), "import");
-    let mut results = Vec::new();
-    let mut work = async || {
-        results.push(call().await);
-        Ok::<_, LockError>(())
-    };
-    locks.lead("leader", async |_| work().await).await.unwrap();
-    let job = locks.job("sync").catch_up(SECOND * 60);
-    job.at([SystemTime::now()], async |_| work().await).await.unwrap();
-    let [leader, job] = results.try_into().unwrap();
-    assert_refused(leader, "leader");
-    assert_refused(job, "sync");
-    assert_eq!(charges.load(Ordering::Relaxed), 0);
-
-    let spawned = guard.run(async { tokio::spawn(call()).await });
-    assert_eq!(spawned.await.unwrap().unwrap().unwrap(), 1);
 }
 
 #[tokio::test(start_paused = true)]

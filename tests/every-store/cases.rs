@@ -74,6 +74,7 @@ pub(crate) fn standard<B: Backend>() -> Cases {
     all.extend(cases! {
         hands_over_without_polling
         finishes_a_body_after_its_loss
+        keeps_an_outer_lock_for_a_body
         notices_a_loss_long_before_the_backstop
         releases_beside_routine_renewals
         refuses_only_what_it_cannot_do

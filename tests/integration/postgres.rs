@@ -8,6 +8,7 @@ mod groups;
 mod hand_over;
 mod idle;
 mod load;
+mod mark_done;
 mod mistakes;
 mod one_connection;
 mod pooler;

@@ -2,7 +2,7 @@
 //!
 //! The caller takes the lock itself, so a call that is dropped before the grant never runs. The task then does all the
 //! rest in an ordinary [`Run`]: the body, its record and its release. `or_else` stays with the caller, whose values it
-//! may borrow.
+//! may borrow. The task also keeps the locks around the call, as [`Enclosing`] describes.
 
 use std::future::ready;
 use std::panic::resume_unwind;
@@ -10,33 +10,24 @@ use std::pin::{Pin, pin};
 
 use contract::internal::KeyExt as _;
 use contract::{BoxFuture, Key};
-use futures_util::FutureExt as _;
+use futures_util::TryFutureExt as _;
 use tokio::runtime::Handle;
 use tokio::task::JoinError;
-use tracing::Instrument as _;
 
 use super::run::{Acquiring, OnFailure, Run, polled_after_return};
 use crate::error::{LockError, LossCause};
 use crate::guard::LockGuard;
-use crate::lease::reentry;
-use crate::manager::LockManager;
+use crate::guard::enclosing::Enclosing;
+use crate::manager::installed::in_current_context;
 use crate::request::LockRequest;
 
-/// Refuses a call under another lock, or outside Tokio.
+/// Applies `on_cancel = "finish"`, and refuses a call outside Tokio.
 pub fn finish_on_cancel(request: LockRequest) -> LockRequest {
-    // The outer call drops this one when it loses its lock, and relies on that to stop all of its work.
-    if let Some(outer) = reentry::innermost() {
-        return request.refuse(format!(
-            "with `on_cancel = \"finish\"`, the body could outlive the lock {outer:?} around this call; write \
-             `on_cancel = \"stop\"` here, so that it stops with the outer call, or if the body needs only its own lock, \
-             call it through `tokio::spawn(locks.scope(…))`"
-        ));
-    }
     if Handle::try_current().is_err() {
         return request
             .refuse("`on_cancel = \"finish\"` needs a Tokio runtime for its task".to_owned());
     }
-    request
+    request.in_own_task()
 }
 
 /// Checks that a body can move to another task. rustc prints the line of a bound that fails, so the comment on that line
@@ -90,16 +81,17 @@ async fn spawn_and_join<R: Send + 'static>(
         or_else: (),
         make: |(), ending, error| Err((ending.and_then(Result::ok), error)),
     };
-    // A tuple drops its fields in order. So even if the task never starts, the body is dropped before the guard.
-    let work = (body, guard);
+    let enclosing = Enclosing::of(&guard);
+    // A tuple drops its fields in order. So even if the task never starts, the body is dropped before any lock is released.
+    let work = (body, guard, enclosing);
     let task = async move {
         let work = work;
-        let body = pin!(Some(work.0.map(Ok)));
+        let body = pin!(Some(work.2.run(work.0).map_err(|lost| (None, lost))));
         delivery.ending =
             Some(Run::new(Box::pin(ready(Ok(work.1))), keep_both, record, body).await);
         delivery
     };
-    let task = tokio::spawn(LockManager::in_current_scope(task).in_current_span());
+    let task = tokio::spawn(in_current_context(task));
     match task.await.map(|mut delivery| delivery.ending.take()).map_err(JoinError::try_into_panic) {
         Ok(Some(ending)) => ending,
         Err(Ok(panic)) => resume_unwind(panic),

@@ -5,6 +5,7 @@
 //! cancellation, the watchdog takes over what is left.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::Poll;
 use std::{iter, mem};
 
@@ -15,6 +16,7 @@ use tokio::time::timeout;
 
 use super::{Extras, LockGuard};
 use crate::error::{LockError, LossCause, Step};
+use crate::lease::keeper::Keeper;
 use crate::lease::release::ReleaseJob;
 use crate::store::reconnect;
 
@@ -23,6 +25,10 @@ impl LockGuard {
     ///
     /// With [`hot`](crate::LockRequest::hot), this may pass the lock on to another call of the manager instead. The
     /// store is not asked then, so only a loss that a renewal has found is reported.
+    ///
+    /// If a function with `on_cancel = "finish"` was called inside [`run`](Self::run), and its body is still running, this
+    /// returns without waiting for that body. The lock stays held until the body has ended. Its record is then written, and
+    /// it is released, in the background.
     ///
     /// ```
     /// # use lock_runtime::{LockError, LockManager};
@@ -50,6 +56,11 @@ impl LockGuard {
             self.release_on_drop = false;
             return self.manager.check_process();
         }
+        if let Some(keeper) = self.lease.keeper.get() {
+            let held = self.check_held();
+            self.move_to(&keeper);
+            return held;
+        }
         // The two rare paths are boxed, or they would enlarge the future of every release.
         match self.lease.owed_record() {
             Some(record) => Box::pin(self.record_and_release(record)).await,
@@ -58,12 +69,30 @@ impl LockGuard {
         }
     }
 
+    /// Leaves the record and the release to the last body that still runs under this lock.
+    #[cold]
+    #[expect(
+        clippy::used_underscore_binding,
+        reason = "a shutdown has to wait for the new guard too"
+    )]
+    fn move_to(&mut self, keeper: &Keeper) {
+        keeper.keep(Self {
+            manager: self.manager.clone(),
+            lease: Arc::clone(&self.lease),
+            extras: self.extras.take(),
+            release_on_drop: mem::take(&mut self.release_on_drop),
+            _in_use: self._in_use.clone(),
+        });
+    }
+
     /// Writes the record, and releases the lock only when the store has confirmed it. So a duplicate finds either the
     /// lock or the record. If the write fails, the watchdog repeats both steps in the same order.
     async fn record_and_release(&mut self, record: Record) -> Result<(), LockError> {
         let held = self.check_held();
         let key = self.key();
-        let write = reconnect::write_record(self.manager.store(), key, &record);
+        let in_transaction = self.lease.token_if_recorded_in_transaction();
+        let write =
+            reconnect::write_owed_record(self.manager.store(), key, &record, in_transaction);
         if let Err(source) = self.keep_while_polled(write).await {
             self.lease.report_failed_release(&source, &self.manager.store_name());
             return held.and(Err(self.manager.unavailable(
@@ -180,6 +209,9 @@ impl Drop for LockGuard {
         // A forked child has a copy of the guard, but the lock belongs to the parent.
         if !self.release_on_drop || self.manager.is_inherited() {
             return;
+        }
+        if let Some(keeper) = self.lease.keeper.get() {
+            return self.move_to(&keeper);
         }
         let ended = self.lease.end();
         self.manager.watchdog().forget(&self.lease);

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use super::LockGuard;
 use crate::error::{LockError, LossCause};
-use crate::lease::reentry;
+use crate::lease::reentry::{self, HeldLock};
 use crate::lease::spec::OnLoss;
 use crate::lease::watchdog::Watchdog;
 
@@ -43,7 +43,13 @@ impl LockGuard {
             Some(_) => self.check_may_go_on()?,
         }
         let _entered = self.lease.enter();
-        if reentry::while_holding(self.manager.id(), self.keys(), || work(cx)).is_ready() {
+        let manager = self.manager.id();
+        let locks = self.leases().map(|lease| HeldLock {
+            manager,
+            lease: Arc::clone(lease),
+            is_outlasted: false,
+        });
+        if reentry::while_holding(locks, || work(cx)).is_ready() {
             return Poll::Ready(Ok(()));
         }
         // The work may now sleep for a long time, so a loss has to wake its task. The signal is created only here,
@@ -63,7 +69,9 @@ impl LockGuard {
 
     /// Logs that a body was dropped half way, if its options show that this does harm.
     pub(crate) fn report_cancellation(&self) {
-        if self.lease.spec.once.is_some() || self.on_loss() == OnLoss::Finish {
+        if self.lease.spec.has_own_task {
+            self.lease.report_end_of_runtime();
+        } else if self.lease.spec.once.is_some() || self.on_loss() == OnLoss::Finish {
             self.lease.report_cancellation();
         }
     }
@@ -115,7 +123,7 @@ impl LockGuard {
 }
 
 /// Sleeps for `time`, or forever. The timer is the watchdog's, because the runtime of the work may have none.
-async fn sleep_on(watchdog: &Watchdog, time: Option<Duration>) {
+pub(super) async fn sleep_on(watchdog: &Watchdog, time: Option<Duration>) {
     let Some(time) = time else { return pending().await };
     let (mut sleeper, woken) = oneshot::channel::<()>();
     // The end of the task drops the sender, which wakes this future. If this future is dropped first, the task ends.

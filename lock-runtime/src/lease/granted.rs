@@ -16,6 +16,7 @@ use contract::{Fence, Key, Record, Release, Renewal, Standing, Token};
 use tokio::sync::Notify;
 use tracing::Span;
 
+use super::keeper::KeeperSlot;
 use super::renewal::{Action, Event, LeaseState};
 use super::spec::{OnLoss, Spec};
 use super::terms::Terms;
@@ -50,6 +51,8 @@ pub(crate) struct GrantedLease {
     finish_by: OnceLock<Instant>,
     /// The record of finished work that is still to be written.
     owed_record: Mutex<Option<Record>>,
+    /// Whether a transaction of the application has written the record, which it may still commit or roll back.
+    is_recorded_in_transaction: AtomicBool,
     /// Until when the key stays taken, for `min_hold`; unset until the holder has the lock.
     keep_until: OnceLock<Instant>,
     /// How long the holder waited for the lock.
@@ -75,6 +78,7 @@ pub(crate) struct GrantedLease {
     /// Notified when the reply to a renewal has arrived. It is separate from `ended`, so that a renewal does not wake
     /// the body.
     renewed: Notify,
+    pub(crate) keeper: KeeperSlot,
 }
 
 impl GrantedLease {
@@ -99,6 +103,7 @@ impl GrantedLease {
             spec: *spec,
             finish_by: OnceLock::new(),
             owed_record: Mutex::default(),
+            is_recorded_in_transaction: AtomicBool::new(false),
             keep_until: OnceLock::new(),
             waited: granted - started,
             granted,
@@ -112,6 +117,7 @@ impl GrantedLease {
             scheduled: Mutex::default(),
             ended: Notify::new(),
             renewed: Notify::new(),
+            keeper: KeeperSlot::default(),
         }
     }
 
@@ -253,6 +259,15 @@ impl GrantedLease {
         Some(self.finish_by.get()?.saturating_duration_since(self.clock.now()))
     }
 
+    /// Returns why the work under this lease has to stop, if it has to. With `on_loss = "finish"`, that can be long after
+    /// the loss.
+    pub(crate) fn stop_cause(&self) -> Option<LossCause> {
+        match self.loss()? {
+            cause if self.spec.on_loss.stops_at(cause) => Some(cause),
+            _ => (self.time_to_finish()? == Duration::ZERO).then_some(LossCause::MaxHold),
+        }
+    }
+
     /// See [`LeaseState::is_lost_outside_work`].
     pub(crate) fn is_lost_outside_work(&self) -> bool {
         self.state().is_lost_outside_work()
@@ -276,6 +291,30 @@ impl GrantedLease {
     pub(crate) fn owed_record(&self) -> Option<Record> {
         // A plain lock saves the mutex.
         self.spec.once.and_then(|_| lock(&self.owed_record).clone())
+    }
+
+    /// Returns the value for the record, or logs why it has to do without one.
+    #[cfg(feature = "serde")]
+    pub(crate) fn record_value(
+        &self,
+        encode: impl FnOnce() -> Result<contract::RecordValue, String>,
+    ) -> Option<contract::RecordValue> {
+        let value = if self.spec.replays {
+            encode()
+        } else {
+            Err("the lock was requested without `.replay()`".to_owned())
+        };
+        value.inspect_err(|error| self.report_missing_result(error)).ok()
+    }
+
+    #[cfg(feature = "postgres")]
+    pub(crate) fn note_record_in_transaction(&self) {
+        self.is_recorded_in_transaction.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the token, by which the store finds the transaction, if one has written the record.
+    pub(crate) fn token_if_recorded_in_transaction(&self) -> Option<Token> {
+        self.is_recorded_in_transaction.load(Ordering::Relaxed).then_some(self.token)
     }
 
     pub(crate) fn note_contention(&self) {

@@ -1,31 +1,45 @@
-//! Detects a call that requests a lock which its own call chain holds. It would otherwise wait for itself.
+//! Lists the locks of a call chain. A call that requests one of them would wait for itself, and a body that moves to a
+//! task of its own has to keep them.
 //!
-//! A nested call runs inside the `poll` of the outer body, on the same thread. So it is enough to list the held keys in
+//! A nested call runs inside the `poll` of the outer body, on the same thread. So it is enough to list the held locks in
 //! a thread-local for the duration of each poll. A task-local would be wrong: two calls that are joined in one task are
 //! independent, and one of them may wait for the other.
 //!
 //! `try_with` is used throughout, because a future may be polled or dropped while its thread's locals are destroyed.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 
 use contract::Key;
 use contract::internal::OnDrop;
 
+use super::granted::GrantedLease;
+
 thread_local! {
-    /// The locks whose bodies are being polled on this thread, outermost first.
-    static HELD: RefCell<Vec<(usize, Key)>> = const { RefCell::new(Vec::new()) };
+    /// The locks whose bodies are being polled on this thread.
+    static HELD: RefCell<Vec<HeldLock>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Runs `poll`, which polls a body that holds `keys` with the manager `manager`.
-pub(crate) fn while_holding<'a, T>(
-    manager: usize,
-    keys: impl IntoIterator<Item = &'a Key>,
+/// A lock of a call chain.
+#[derive(Debug, Clone)]
+pub(crate) struct HeldLock {
+    /// The id of its manager.
+    pub(crate) manager: usize,
+    pub(crate) lease: Arc<GrantedLease>,
+    /// Whether the code under this lock outlasts its loss, because a body in between has both `on_cancel = "finish"` and
+    /// `on_loss = "finish"`.
+    pub(crate) is_outlasted: bool,
+}
+
+/// Runs `poll`, which polls a body that holds `locks`.
+pub(crate) fn while_holding<T>(
+    locks: impl IntoIterator<Item = HeldLock>,
     poll: impl FnOnce() -> T,
 ) -> T {
     let _leave = HELD.try_with(|held| {
         let mut held = held.borrow_mut();
         let outer = held.len();
-        held.extend(keys.into_iter().map(|key| (manager, key.clone())));
+        held.extend(locks);
         // Removes these entries again, even if the poll panics.
         OnDrop(move || _ = HELD.try_with(|held| held.borrow_mut().truncate(outer)))
     });
@@ -34,32 +48,41 @@ pub(crate) fn while_holding<'a, T>(
 
 /// Whether a body that is being polled on this thread holds `key` with the manager `manager`.
 pub(crate) fn holds(manager: usize, key: &Key) -> bool {
-    HELD.try_with(|held| held.borrow().iter().any(|(m, k)| *m == manager && k == key))
-        .unwrap_or(false)
+    let is_wanted = |held: &HeldLock| held.manager == manager && held.lease.key == *key;
+    HELD.try_with(|held| held.borrow().iter().any(is_wanted)).unwrap_or(false)
 }
 
 /// Whether a body that is being polled on this thread holds any lock of the manager `manager`.
 pub(crate) fn holds_any(manager: usize) -> bool {
-    HELD.try_with(|held| held.borrow().iter().any(|(m, _)| *m == manager)).unwrap_or(false)
+    HELD.try_with(|held| held.borrow().iter().any(|held| held.manager == manager)).unwrap_or(false)
 }
 
-/// Returns a key of the innermost body that is being polled on this thread, whatever its manager.
-pub(crate) fn innermost() -> Option<Key> {
-    HELD.try_with(|held| Some(held.borrow().last()?.1.clone())).ok()?
+/// Returns the locks of all bodies that are being polled on this thread, whatever their managers.
+pub(crate) fn all() -> Vec<HeldLock> {
+    HELD.try_with(|held| held.borrow().clone()).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::panic::AssertUnwindSafe;
 
-    #[test]
-    fn entry_ends_with_the_poll_even_on_panic() {
-        let key = Key::from("k");
-        while_holding(1, [&key], || {
-            assert!(holds(1, &key));
-            assert!(!holds(2, &key) && !holds(1, &"other".into()));
-        });
-        assert!(std::panic::catch_unwind(|| while_holding(1, [&key], || panic!("boom"))).is_err());
-        assert!(!holds(1, &key));
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::LockManager;
+
+    #[tokio::test]
+    async fn entry_ends_with_the_poll_even_on_panic() {
+        let locks = LockManager::in_memory();
+        let (guard, id) = (locks.lock("k").await.unwrap(), locks.id());
+        let check = async {
+            assert!(holds(id, guard.key()));
+            assert!(!holds(id + 1, guard.key()) && !holds(id, &"other".into()));
+        };
+        guard.run(check).await.unwrap();
+        assert!(
+            AssertUnwindSafe(guard.run(async { panic!("boom") })).catch_unwind().await.is_err()
+        );
+        assert!(!holds(id, guard.key()));
     }
 }

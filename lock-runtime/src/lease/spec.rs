@@ -27,6 +27,8 @@ pub(crate) struct Spec {
     /// Whether the lock is passed on to other calls of the manager; see `manager/hot.rs`.
     pub(crate) is_hot: bool,
     pub(crate) on_loss: OnLoss,
+    /// Whether the body runs in a task of its own, for `on_cancel = "finish"`.
+    pub(crate) has_own_task: bool,
     /// Whether the hold has the span `lock.hold`.
     pub(crate) has_span: bool,
 }
@@ -57,6 +59,7 @@ impl Default for Spec {
             replays: false,
             is_hot: false,
             on_loss: OnLoss::Stop,
+            has_own_task: false,
             has_span: true,
         }
     }

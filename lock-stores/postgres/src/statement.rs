@@ -110,7 +110,8 @@ pub(super) async fn run_until_ready(
 }
 
 /// Converts a duration for the SQL functions. It rounds up, so that no lease ends earlier than its holder expects.
-pub(super) fn millis(duration: Duration) -> i64 {
+#[must_use]
+pub fn millis(duration: Duration) -> i64 {
     duration.as_nanos().div_ceil(1_000_000).max(1).try_into().unwrap_or(i64::MAX)
 }
 

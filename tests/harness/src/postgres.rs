@@ -169,6 +169,12 @@ impl Postgres {
         self.addr
     }
 
+    /// Returns the process, whose output is the log of the server.
+    #[must_use]
+    pub fn process(&self) -> &Child {
+        &self.child
+    }
+
     /// Returns the URL of its only database, for the superuser.
     #[must_use]
     pub fn url(&self) -> String {

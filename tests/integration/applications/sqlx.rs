@@ -78,3 +78,19 @@ async fn leaves_no_prepared_statement() {
     let prepared = sqlx::query("SELECT FROM pg_prepared_statements WHERE statement = $1");
     assert!(prepared.bind(postgres::HOLD).fetch_all(&mut *transaction).await.unwrap().is_empty());
 }
+
+#[tokio::test]
+async fn commits_a_record_and_a_result_with_the_transaction() {
+    let (_server, locks, pool) = setup().await;
+    let once = |key| locks.lock(key).once(harness::LONG_TTL);
+    let (plain, replayed) =
+        (once("plain").await.unwrap(), once("replayed").replay().await.unwrap());
+    for commits in [false, true] {
+        let mut transaction = pool.begin().await.unwrap();
+        postgres::mark_done_sqlx!(&mut transaction, &plain.lease()).await.unwrap();
+        postgres::mark_done_with_sqlx!(&mut transaction, &replayed.lease(), &7).await.unwrap();
+        if commits { transaction.commit().await } else { transaction.rollback().await }.unwrap();
+        assert_eq!(locks.records("").await.unwrap().len(), if commits { 2 } else { 0 });
+    }
+    assert_eq!(once("replayed").replay().await.unwrap_err().replayed(), Some(7));
+}

@@ -6,9 +6,13 @@ use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
 use lock_runtime::testing::TestStore;
-use lock_runtime::{LockError, LockManager, key, redis_lock};
+use lock_runtime::{LockError, LockManager, RunToEnd, key, redis_lock};
+use tokio::runtime::Builder;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
+use tower::{Layer as _, ServiceExt as _, service_fn};
 use tracing::field::Field;
+use tracing::instrument::WithSubscriber as _;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
@@ -235,4 +239,53 @@ async fn logs_the_changes_of_a_leader_and_a_job_but_no_retry() {
         "this instance has stepped down",
     ];
     assert_eq!(messages.collect::<Vec<_>>(), expected);
+}
+
+#[redis_lock(key = "detached", ttl = "30s", on_cancel = "finish")]
+async fn detached(time: Duration) -> Result<(), LockError> {
+    sleep(time).await;
+    tracing::warn!("from the body");
+    Ok(())
+}
+
+/// Calls [`detached`] under `RunToEnd`, so that it passes through two tasks.
+async fn call_in_two_tasks() {
+    let locks = LockManager::in_memory();
+    let service = RunToEnd::new(&locks).layer(service_fn(detached));
+    locks.scope(service.oneshot(Duration::ZERO)).await.unwrap();
+}
+
+#[tokio::test]
+async fn names_the_shutdown_if_the_runtime_ends_under_a_body() {
+    if !records_warnings().await {
+        return;
+    }
+    let hang_up =
+        async { timeout(Duration::from_millis(10), detached(Duration::MAX)).await.is_err() };
+    let run = || {
+        let runtime =
+            Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+        runtime.block_on(async { LockManager::in_memory().scope(hang_up).await })
+    };
+    assert!(spawn_blocking(run).await.unwrap());
+    let [warning] = take_warnings().try_into().unwrap();
+    assert!(warning.contains("`shutdown_within`") && !warning.contains("finish"), "{warning}");
+}
+
+#[tokio::test]
+async fn keeps_the_subscriber_of_the_caller() {
+    if harness::in_own_process().await {
+        let subscriber = tracing_subscriber::registry().with(Recorder(&[Level::WARN]));
+        call_in_two_tasks().with_subscriber(subscriber).await;
+        assert_eq!(take_warnings(), ["message=from the body "]);
+    }
+}
+
+/// `tracing` passes its events on to the `log` crate only as long as no subscriber has ever been set.
+#[tokio::test]
+async fn sets_no_subscriber_in_a_program_without_one() {
+    if harness::in_own_process().await {
+        call_in_two_tasks().await;
+        assert!(!tracing::dispatcher::has_been_set());
+    }
 }

@@ -108,10 +108,23 @@ impl GrantedLease {
                     warn,
                     self,
                     "a body was stopped half way, because its caller was dropped; to let it finish, write \
-                     `on_cancel = \"finish\"`, or put `RunToEnd` around the handler; under another lock, spawn the call"
+                     `on_cancel = \"finish\"`, or put `RunToEnd` around the handler, and await `shutdown_within` \
+                     before the process exits"
                 );
             });
         }
+    }
+
+    /// Logs that the task of a body with `on_cancel = "finish"` was dropped, which only its runtime can do.
+    pub(crate) fn report_end_of_runtime(&self) {
+        self.report(|| {
+            log!(warn, self, "a body was stopped half way, because its runtime has ended; await `shutdown_within` first");
+        });
+    }
+
+    #[cfg(feature = "serde")]
+    pub(super) fn report_missing_result(&self, error: &str) {
+        tracing::error!(key = %self.key.logged(), error, "the work is recorded without its result");
     }
 
     pub(crate) fn report_release(&self) {

@@ -1,0 +1,88 @@
+//! [`Enclosing`]: the locks around a call with `on_cancel = "finish"`, as its body sees them from its own task.
+//!
+//! The body behaves as if it still ran inside its callers, except that dropping them does not stop it:
+//!
+//! - It [keeps](crate::lease::keeper) their locks until it has ended. Otherwise, the next holder of an outer lock would
+//!   run beside it.
+//! - A request for one of their keys is `AlreadyHeld`, and does not wait for ever.
+//! - It is stopped when the work under one of their locks has to stop. With `on_loss = "finish"`, it goes on instead, and
+//!   so do the bodies that it calls. Only a shutdown's limit stops those.
+
+use std::future::{pending, poll_fn};
+use std::sync::Arc;
+use std::task::{Poll, ready};
+
+use contract::BoxFuture;
+use futures_util::FutureExt as _;
+use futures_util::future::select_all;
+
+use super::LockGuard;
+use super::work::sleep_on;
+use crate::error::{LockError, LossCause};
+use crate::lease::keeper::Keeper;
+use crate::lease::reentry::{self, HeldLock};
+use crate::lease::spec::OnLoss;
+use crate::manager::LockManager;
+
+/// The locks around a body. Those whose holders have ended are released when this is dropped.
+pub(crate) struct Enclosing {
+    locks: Vec<HeldLock>,
+    _keepers: Vec<Arc<Keeper>>,
+    /// The manager of the body's own lock, whose watchdog has a timer even if the body's runtime has none.
+    manager: LockManager,
+}
+
+impl Enclosing {
+    /// Keeps the locks around the call that has just been granted `guard`.
+    pub(crate) fn of(guard: &LockGuard) -> Self {
+        let mut locks = reentry::all();
+        for outer in &mut locks {
+            outer.is_outlasted |= guard.on_loss() == OnLoss::Finish;
+        }
+        let keepers = locks.iter().map(|outer| outer.lease.keeper.share()).collect();
+        Self { locks, _keepers: keepers, manager: guard.manager.clone() }
+    }
+
+    /// Polls `body` unless one of the locks stops it. The body is dropped before this returns.
+    pub(crate) async fn run<R>(&self, mut body: BoxFuture<'static, R>) -> Result<R, LockError> {
+        if self.locks.is_empty() {
+            return Ok(body.await);
+        }
+        let mut stop = None;
+        poll_fn(|cx| {
+            // This reads the clock. After a suspension of the process, the watchdog may not have seen the loss yet.
+            self.locks.iter().try_for_each(check_may_go_on)?;
+            let locks = self.locks.iter().cloned();
+            if let Poll::Ready(output) = reentry::while_holding(locks, || body.poll_unpin(cx)) {
+                return Poll::Ready(Ok(output));
+            }
+            let signals = self.locks.iter().map(|outer| Box::pin(self.until_stop(outer)));
+            let (lost, ..) = ready!(stop.get_or_insert_with(|| select_all(signals)).poll_unpin(cx));
+            Poll::Ready(Err(lost))
+        })
+        .await
+    }
+
+    /// Waits until `outer` stops the body.
+    async fn until_stop(&self, outer: &HeldLock) -> LockError {
+        outer.lease.ended().await;
+        match check_may_go_on(outer) {
+            Err(lost) => lost,
+            Ok(()) if outer.is_outlasted => pending().await,
+            // The outer body has `on_loss = "finish"`, and goes on until its `max_hold`.
+            Ok(()) => {
+                sleep_on(self.manager.watchdog(), outer.lease.time_to_finish()).await;
+                outer.lease.lost_error(LossCause::MaxHold)
+            }
+        }
+    }
+}
+
+fn check_may_go_on(outer: &HeldLock) -> Result<(), LockError> {
+    match outer.lease.stop_cause() {
+        Some(cause) if cause == LossCause::ShutDown || !outer.is_outlasted => {
+            Err(outer.lease.lost_error(cause))
+        }
+        _ => Ok(()),
+    }
+}
