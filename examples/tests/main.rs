@@ -1,6 +1,7 @@
 //! The examples as users run them: processes that share a server.
 
 mod cache;
+mod fulfilment;
 mod inventory;
 mod leader;
 mod nightly;
