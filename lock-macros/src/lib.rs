@@ -174,7 +174,8 @@ use crate::model::Lock;
 ///
 /// With `once`, the store remembers that the body has returned `Ok`. Later calls with the same key
 /// skip the body, and return the value of `done`. The record belongs to the key, so it is a compile
-/// error if two functions of a crate have `once` and the same template.
+/// error if two functions of a crate have `once` and the same template. To share a record on
+/// purpose, write `key = key!("…")`.
 ///
 /// ```
 /// # use lock_runtime::{LockError, LockManager, redis_lock};
@@ -195,10 +196,10 @@ use crate::model::Lock;
 /// # }
 /// ```
 ///
-/// The function has to return a `Result` or another `Outcome`. The key names the operation: two
-/// functions with the same key count as duplicates of each other. After a crash between the work
-/// and its record in the store, the body runs again. If the function has parameters, its template needs
-/// a placeholder, or all calls would be duplicates of the first. `docs/reference/once.md` has all rules.
+/// The function has to return a `Result` or another `Outcome`. After a crash between the work and
+/// its record, the body runs again, unless it uses `postgres::mark_done`. If the function has
+/// parameters, its template needs a placeholder, or all calls would be duplicates of the first.
+/// `docs/reference/once.md` has all rules.
 ///
 /// With `replay` in place of `done`, a duplicate returns what the first call has returned. This
 /// needs the `serde` feature of `lock-runtime`, and a `Result` whose `Ok` can be kept as JSON.

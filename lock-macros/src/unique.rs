@@ -42,9 +42,10 @@ pub(crate) fn claim(lock: &Lock, func: &Func) -> Option<TokenStream> {
     Some(quote_spanned!(at_key=> #runtime::__private::claim_key!(#name #function);))
 }
 
-/// Expands `claim_key!`, unless it has been expanded for a key and a function at the same places.
+/// Defines the macro, once for each source position of the key and the function's name. A copy that another attribute has
+/// made has the same positions, and gets nothing.
 ///
-/// An editor expands it again and again in one process. It then only misses the error, which the compiler still reports.
+/// An editor reuses one process, so it may miss the error. The compiler still reports it.
 pub(crate) fn definition(input: proc_macro::TokenStream) -> Option<TokenStream> {
     static SEEN: Mutex<BTreeSet<Vec<(String, usize, usize)>>> = Mutex::new(BTreeSet::new());
     let spans = input.clone().into_iter().map(|token| token.span());

@@ -129,7 +129,10 @@ pub async fn hold(transaction: &Transaction<'_>, lease: &Lease) -> Result<(), Lo
 /// }
 /// ```
 ///
-/// It may be any statement of the transaction, also the last. After a commit, the record stands even if the body then
+/// It may be any statement of the transaction, also the last. But under `REPEATABLE READ` or higher, the transaction does
+/// not see renewals, so a call that comes a ttl after the first statement fails with [`LockError::Lost`].
+///
+/// After a commit, the record stands even if the body then
 /// fails. After a rollback, there is no record, unless the body then returns `Ok`. So commit before the body returns.
 ///
 /// # Errors

@@ -343,8 +343,8 @@ impl LockRequest {
     }
 
     /// Fails with [`LockError::Done`] for this long, up to 400 days, after a holder has called
-    /// [`mark_done`](LockGuard::mark_done). A crash between the work and its record lets the work run again.
-    /// Needs one key and one holder; ZooKeeper and Redlock refuse it.
+    /// [`mark_done`](LockGuard::mark_done). A crash between the work and its record lets the work run again,
+    /// unless `postgres::mark_done` has written the record in the work's transaction. Needs one key and one holder; ZooKeeper and Redlock refuse it.
     ///
     /// The key has to tell the operations apart. So the request fails with [`LockError::InvalidKey`] for a `&str` with a
     /// placeholder such as `<id>`, and for a template whose last value is `null`, `None` or `undefined`.

@@ -63,7 +63,7 @@ impl Shop {
 
     /// Checks that `key` stays locked until a charge that has just begun is recorded, and no longer.
     async fn assert_kept_for_charge(&self, store: &TestStore, key: &str) {
-        sleep(WORK - SECOND * 5).await;
+        sleep(WORK.saturating_sub(SECOND * 5)).await;
         store.assert_locked(key);
         assert_eq!(self.events(), [""; 0]);
         sleep(SECOND * 6).await;

@@ -82,13 +82,13 @@ async fn spawn_and_join<R: Send + 'static>(
         make: |(), ending, error| Err((ending.and_then(Result::ok), error)),
     };
     let enclosing = Enclosing::of(&guard);
-    // A tuple drops its fields in order. So even if the task never starts, the body is dropped before any lock is released.
-    let work = (body, guard, enclosing);
+    let work = Work { body, guard, enclosing };
     let task = async move {
+        // Captures it whole, because separate captures have no fixed order of dropping.
         let work = work;
-        let body = pin!(Some(work.2.run(work.0).map_err(|lost| (None, lost))));
+        let body = pin!(Some(work.enclosing.run(work.body).map_err(|lost| (None, lost))));
         delivery.ending =
-            Some(Run::new(Box::pin(ready(Ok(work.1))), keep_both, record, body).await);
+            Some(Run::new(Box::pin(ready(Ok(work.guard))), keep_both, record, body).await);
         delivery
     };
     let task = tokio::spawn(in_current_context(task));
@@ -98,6 +98,14 @@ async fn spawn_and_join<R: Send + 'static>(
         // The runtime has ended, and has dropped the task.
         Ok(None) | Err(Err(_)) => Err((None, LockError::Lost { key, cause: LossCause::ShutDown })),
     }
+}
+
+/// What a task owns. Fields are dropped in order. So even if the task never starts, the body is dropped before any lock is
+/// released.
+struct Work<R> {
+    body: BoxFuture<'static, R>,
+    guard: LockGuard,
+    enclosing: Enclosing,
 }
 
 /// The result of a task on its way to the caller. If the caller is gone, this logs a failure of the body, which would

@@ -5,8 +5,8 @@
 //! - It [keeps](crate::lease::keeper) their locks until it has ended. Otherwise, the next holder of an outer lock would
 //!   run beside it.
 //! - A request for one of their keys is `AlreadyHeld`, and does not wait for ever.
-//! - It is stopped when the work under one of their locks has to stop. With `on_loss = "finish"`, it goes on instead, and
-//!   so do the bodies that it calls. Only a shutdown's limit stops those.
+//! - It is stopped when the work under one of their locks has to stop. With `on_loss = "finish"`, the body and the
+//!   bodies that it calls go on. Only their own locks or a shutdown's limit stop them.
 
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl Enclosing {
     pub(crate) fn of(guard: &LockGuard) -> Self {
         let mut locks = reentry::all();
         for outer in &mut locks {
-            outer.is_outlasted |= guard.on_loss() == OnLoss::Finish;
+            outer.ignores_loss |= guard.on_loss() == OnLoss::Finish;
         }
         let keepers = locks.iter().map(|outer| outer.lease.keeper.share()).collect();
         Self { locks, _keepers: keepers, manager: guard.manager.clone() }
@@ -68,7 +68,7 @@ impl Enclosing {
         outer.lease.ended().await;
         match check_may_go_on(outer) {
             Err(lost) => lost,
-            Ok(()) if outer.is_outlasted => pending().await,
+            Ok(()) if outer.ignores_loss => pending().await,
             // The outer body has `on_loss = "finish"`, and goes on until its `max_hold`.
             Ok(()) => {
                 sleep_on(self.manager.watchdog(), outer.lease.time_to_finish()).await;
@@ -80,7 +80,7 @@ impl Enclosing {
 
 fn check_may_go_on(outer: &HeldLock) -> Result<(), LockError> {
     match outer.lease.stop_cause() {
-        Some(cause) if cause == LossCause::ShutDown || !outer.is_outlasted => {
+        Some(cause) if cause == LossCause::ShutDown || !outer.ignores_loss => {
             Err(outer.lease.lost_error(cause))
         }
         _ => Ok(()),

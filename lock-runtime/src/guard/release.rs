@@ -27,8 +27,8 @@ impl LockGuard {
     /// store is not asked then, so only a loss that a renewal has found is reported.
     ///
     /// If a function with `on_cancel = "finish"` was called inside [`run`](Self::run), and its body is still running, this
-    /// returns without waiting for that body. The lock stays held until the body has ended. Its record is then written, and
-    /// it is released, in the background.
+    /// returns without waiting for that body. When the body has ended, this guard's record is written and its lock is
+    /// released, in the background.
     ///
     /// ```
     /// # use lock_runtime::{LockError, LockManager};
@@ -45,7 +45,8 @@ impl LockGuard {
     /// # Errors
     ///
     /// [`LockError::Lost`] when the lease was lost before. [`LockError::Unavailable`] when the
-    /// store did not reply, so that this is unknown; the release is then retried in the background.
+    /// store did not reply, so that this is unknown, or when a transaction with `postgres::mark_done`
+    /// is still open; the release is then retried in the background.
     ///
     /// # Cancel safety
     ///

@@ -47,7 +47,7 @@ impl LockGuard {
         let locks = self.leases().map(|lease| HeldLock {
             manager,
             lease: Arc::clone(lease),
-            is_outlasted: false,
+            ignores_loss: false,
         });
         if reentry::while_holding(locks, || work(cx)).is_ready() {
             return Poll::Ready(Ok(()));

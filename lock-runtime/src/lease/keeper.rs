@@ -11,7 +11,8 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use contract::internal::lock;
 use tokio::sync::oneshot;
 
-/// Owns what has to last until the bodies under a lease have ended.
+/// Owns what has to last until the bodies under a lease have ended: its guard, and the senders of
+/// [`KeeperSlot::bodies_ended`].
 #[derive(Debug, Default)]
 pub(crate) struct Keeper(Mutex<Vec<Box<dyn Debug + Send>>>);
 
@@ -43,6 +44,7 @@ impl KeeperSlot {
     /// Waits until no body runs.
     pub(crate) async fn bodies_ended(&self) {
         let Some(keeper) = self.get() else { return };
+        // The last body drops the keeper, and with it this sender, which ends the wait.
         let (kept, dropped) = oneshot::channel::<()>();
         keeper.keep(kept);
         drop(keeper);

@@ -26,9 +26,9 @@ pub(crate) struct HeldLock {
     /// The id of its manager.
     pub(crate) manager: usize,
     pub(crate) lease: Arc<GrantedLease>,
-    /// Whether the code under this lock outlasts its loss, because a body in between has both `on_cancel = "finish"` and
-    /// `on_loss = "finish"`.
-    pub(crate) is_outlasted: bool,
+    /// Whether the code that is being polled goes on if this lock is lost, because it runs in a body with both
+    /// `on_cancel = "finish"` and `on_loss = "finish"`.
+    pub(crate) ignores_loss: bool,
 }
 
 /// Runs `poll`, which polls a body that holds `locks`.

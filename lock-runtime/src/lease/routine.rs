@@ -44,10 +44,10 @@ impl Routine {
     ) -> BTreeMap<u64, Vec<Arc<GrantedLease>>> {
         // By the share of its ttl that has passed. By age alone, a crowd of locks with a long ttl would always go before
         // a leader with a short one.
-        let with_share = |lease: Arc<GrantedLease>| {
+        let with_rank = |lease: Arc<GrantedLease>| {
             Some((lease.age_if_stale(now)?.div_duration_f64(lease.spec.terms.ttl), lease))
         };
-        let mut ranked: Vec<_> = leases.into_iter().filter_map(with_share).collect();
+        let mut ranked: Vec<_> = leases.into_iter().filter_map(with_rank).collect();
         ranked.sort_by(|(first, _), (second, _)| second.total_cmp(first));
         let mut busy = lock(&self.busy);
         let with_shard = ranked.into_iter().map(|(_, lease)| (store.shard(&lease.key), lease));

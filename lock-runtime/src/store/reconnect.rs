@@ -51,19 +51,20 @@ pub(crate) async fn read_record(
     Ok(repeat_once(|| store.record(key)).await?.map(|keep| Record::new(keep, None)))
 }
 
-/// Writes the record that a holder owes. `in_transaction` is its token if it has called `postgres::mark_done`.
+/// Writes the record that a holder owes. `transaction_token` is its token if it has called `postgres::mark_done`.
 pub(crate) async fn write_owed_record(
     store: &dyn Store,
     key: &Key,
     record: &Record,
-    in_transaction: Option<Token>,
+    transaction_token: Option<Token>,
 ) -> Result<(), StoreError> {
-    if let Some(token) = in_transaction {
+    if let Some(token) = transaction_token {
         match read_record(store, key, true).await? {
             Some(committed) if committed.value == record.value => return Ok(()),
+            // Committed with another result than the one that the call has returned.
             Some(_) => {}
-            // The transaction was rolled back, or is still open. In that case, the write would wait for its row, and
-            // hold up the requests of all other keys.
+            // Rolled back, or still open. An open transaction locks the record's row, so the write would hold up the
+            // connection for all keys.
             None => store.internals().await_transaction(token).await?,
         }
     }

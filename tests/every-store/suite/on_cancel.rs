@@ -9,10 +9,10 @@ use crate::{SHORT, SOON, Store};
 /// The outer call is dropped, and the body goes on for longer than the outer ttl.
 pub async fn keeps_an_outer_lock_for_a_body(store: &dyn Store) {
     let (locks, rival) = (store.connect().await, store.connect().await);
-    let ((begin, begun), (end, ended)) = (oneshot::channel(), oneshot::channel());
+    let ((started, has_begun), (end, ended)) = (oneshot::channel(), oneshot::channel());
     tokio::select! {
-        result = outer(&locks, begin, ended) => panic!("{result:?}"),
-        _ = begun => {}
+        result = outer(&locks, started, ended) => panic!("{result:?}"),
+        _ = has_begun => {}
     }
 
     sleep(SHORT).await;
@@ -25,19 +25,19 @@ pub async fn keeps_an_outer_lock_for_a_body(store: &dyn Store) {
 #[redis_lock(key = "around", ttl = SHORT, wait = SOON, manager = locks)]
 async fn outer(
     locks: &LockManager,
-    begin: oneshot::Sender<()>,
+    started: oneshot::Sender<()>,
     ended: oneshot::Receiver<()>,
 ) -> Result<(), LockError> {
-    inner(locks, begin, ended).await
+    inner(locks, started, ended).await
 }
 
 #[redis_lock(key = "inside", ttl = SHORT, wait = SOON, on_cancel = "finish", manager = locks)]
 async fn inner(
     locks: &LockManager,
-    begin: oneshot::Sender<()>,
+    started: oneshot::Sender<()>,
     ended: oneshot::Receiver<()>,
 ) -> Result<(), LockError> {
-    begin.send(()).expect("the test waits");
+    started.send(()).expect("the test waits");
     ended.await.expect("the test ends the body");
     Ok(())
 }

@@ -246,8 +246,8 @@ impl Try<'_> {
             _ => (Outcome::Succeeded, Ending::Succeeded { loss: None }),
         };
         // The work may have left a body with `on_cancel = "finish"` behind. The record has to wait for it, and the note
-        // must not overtake the record. After a loss, there is no time to wait: the note can be written only while the
-        // store keeps the job's lock.
+        // must not overtake the record. `job_lock.run` ends the wait at a loss, because the note can be written only
+        // while the store keeps the job's lock.
         let _ = job_lock.run(run_lock.inner_bodies_ended()).await;
         // This writes the record of a success. A release that the store has not confirmed goes on in the background.
         let mut loss = run_lock.release().await.err().filter(LockError::is_lost);
