@@ -4,6 +4,7 @@
 //! Start it twice with the same Redis or PostgreSQL, and send both the same order:
 //!
 //! ```text
+//! redis-server --appendonly yes &
 //! export LOCK_URL=redis://127.0.0.1
 //! cargo run -p examples --bin fulfilment -- --port 3001
 //! cargo run -p examples --bin fulfilment -- --port 3002
@@ -72,7 +73,8 @@ async fn main() -> anyhow::Result<()> {
         .route("/orders/{id}/fulfil", post(fulfil))
         .route("/orders/{id}/cancel", post(cancel))
         .with_state(Arc::clone(&service));
-    let job = locks.job("open-orders").max_hold(SECOND * 600);
+    // Each step has `once`, so a run that has failed is safe to repeat.
+    let job = locks.job("open-orders").max_hold(SECOND * 600).repeat_failed_runs();
     spawn(job.every(SECOND, async move |_| fulfil_open_orders(&service).await));
     serve(listener, routes, &locks, terminated).await;
     Ok(())

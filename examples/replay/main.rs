@@ -4,7 +4,8 @@
 //! cargo run -p examples --bin replay
 //! ```
 //!
-//! Set `REDIS_URL` to run several instances, each with a `--port` of its own.
+//! Set `REDIS_URL` to run several instances, each with a `--port` of its own. The payments use `once`, so start
+//! Redis with `--appendonly yes`.
 
 mod payments;
 mod prices;

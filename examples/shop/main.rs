@@ -105,7 +105,12 @@ async fn main() -> anyhow::Result<()> {
     LATENCY.get_or_init(|| Duration::from_millis(args.latency));
     let terminated = signals::terminated()?;
     let metrics = PrometheusBuilder::new().install_recorder()?;
-    let locks = LockManager::builder().key_prefix("").connect(&args.redis_url).await?;
+    // The shop has to run on any Redis that is at hand. A real one keeps the default, and sets `appendonly yes`.
+    let locks = LockManager::builder()
+        .key_prefix("")
+        .allow_no_persistence(true)
+        .connect(&args.redis_url)
+        .await?;
     locks.install();
     let database = Database::open(&args.database, args.reset)
         .with_context(|| format!("cannot open {}", args.database.display()))?;

@@ -69,7 +69,12 @@ async fn read(instances: &[Prices; 2]) -> Result<u64, Error> {
 #[tokio::test]
 async fn sends_nothing_for_a_hit() {
     let (redis, services) = (Server::start().await, Services::default());
-    let locks = LockManager::builder().key_prefix("lock:").connect(redis.url()).await.unwrap();
+    let locks = LockManager::builder()
+        .key_prefix("lock:")
+        .allow_no_persistence(true)
+        .connect(redis.url())
+        .await
+        .unwrap();
     let instances = [(); 2].map(|()| Prices::new(locks.clone(), services.clone(), YEAR));
     let log = redis.log().without_renewals();
     let requests = async || {
@@ -89,7 +94,12 @@ async fn sends_nothing_for_a_hit() {
 async fn reads_each_change_at_once() {
     let (redis, services) = (Server::start().await, Services::default());
     let prices = Prices::new(
-        LockManager::builder().key_prefix("lock:").connect(redis.url()).await.unwrap(),
+        LockManager::builder()
+            .key_prefix("lock:")
+            .allow_no_persistence(true)
+            .connect(redis.url())
+            .await
+            .unwrap(),
         services,
         YEAR,
     );
@@ -128,7 +138,12 @@ async fn rebuilds_without_delay_while_the_store_is_down() {
 #[tokio::test]
 async fn reads_while_redis_is_down() {
     let redis = Server::start().await;
-    let locks = LockManager::builder().key_prefix("lock:").connect(redis.url()).await.unwrap();
+    let locks = LockManager::builder()
+        .key_prefix("lock:")
+        .allow_no_persistence(true)
+        .connect(redis.url())
+        .await
+        .unwrap();
     redis.kill();
     assert_eq!(Prices::new(locks, Services::default(), YEAR).get(7).await, Ok(0));
 }

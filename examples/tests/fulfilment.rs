@@ -76,7 +76,7 @@ async fn keeps_exact_books(lock_url: &str) {
 
 #[tokio::test]
 async fn keeps_exact_books_on_redis() {
-    let server = Server::start().await;
+    let server = Server::builder().config("appendonly yes").start().await;
     keeps_exact_books(&server.url()).await;
 }
 

@@ -18,7 +18,8 @@ struct Instance {
 
 /// Starts two instances, whose charges and queries take this many milliseconds.
 async fn start_two(latencies: [&str; 2]) -> ([Instance; 2], (Server, TempDir)) {
-    let (redis, folder) = (Server::start().await, TempDir::new().unwrap());
+    let (redis, folder) =
+        (Server::builder().config("appendonly yes").start().await, TempDir::new().unwrap());
     let start = async |latency| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_replay"));
         command.args([

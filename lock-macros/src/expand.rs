@@ -50,7 +50,7 @@ use crate::unique;
 // there is a `return`.
 pub(crate) fn locked(lock: &Lock, func: &Func) -> TokenStream {
     let site = Span::mixed_site();
-    let request = request(lock);
+    let request = request(lock, func);
     let lease = lease(lock);
     let done = done(lock, func);
     let or_else = &lock.or_else;

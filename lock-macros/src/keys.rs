@@ -6,12 +6,11 @@
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens as _;
-use syn::ext::IdentExt as _;
-use syn::{Block, Expr, ExprArray, ExprIf, ExprMacro, FnArg, Ident, Lit, LitStr, Result, Stmt};
+use syn::{Block, Expr, ExprArray, ExprIf, ExprMacro, FnArg, Lit, LitStr, Result, Stmt};
 
 use crate::args::{Args, string, ungroup};
 use crate::errors::{all, both, refuse};
-use crate::func::{Func, mentions};
+use crate::func::Func;
 use crate::placeholder::Scope;
 use crate::template::{self, Part, Template};
 
@@ -34,10 +33,7 @@ pub(crate) enum Keys {
 pub(crate) enum Key {
     /// The literal is kept beside its parts, because it names the lock in logs and metrics.
     Template(LitStr, Template),
-    /// An expression whose text may come from a parameter besides `self`.
     Expr(Expr),
-    /// Any other expression, such as a `const`. No client chooses its text, so a placeholder in it is a mistake.
-    Constant(Expr),
 }
 
 impl Keys {
@@ -73,21 +69,14 @@ impl Keys {
 fn key(value: &Expr, params: &Scope, example: &str) -> Result<Key> {
     Ok(match string(value, example)? {
         Some(lit) => Key::Template(lit.clone(), template::parse(lit, params)?),
-        None if is_constant(value, params) => Key::Constant(value.clone()),
         None => Key::Expr(value.clone()),
     })
 }
 
-/// Whether no parameter besides `self` can supply the text of `value`.
-fn is_constant(value: &Expr, params: &Scope) -> bool {
-    let is_used =
-        |param: &Ident| param != "self" && mentions(value.to_token_stream(), &param.unraw());
-    !params.idents.iter().any(is_used) || has_only_constant_branches(value)
-}
-
-/// Whether `value` is a choice between literals and constants, as in `if is_live { LIVE } else { TEST }`.
-fn has_only_constant_branches(value: &Expr) -> bool {
-    let of_block = |block: &Block| matches!(&block.stmts[..], [Stmt::Expr(value, None)] if has_only_constant_branches(value));
+/// Whether `value` is a constant, or a choice between literals and constants, as in `if is_live { LIVE } else { TEST }`.
+pub(crate) fn is_constant(value: &Expr) -> bool {
+    let of_block =
+        |block: &Block| matches!(&block.stmts[..], [Stmt::Expr(value, None)] if is_constant(value));
     match ungroup(value) {
         Expr::Lit(_) => true,
         Expr::Path(name) => name
@@ -95,11 +84,12 @@ fn has_only_constant_branches(value: &Expr) -> bool {
             .segments
             .last()
             .is_some_and(|it| !it.ident.to_string().contains(char::is_lowercase)),
+        Expr::Reference(inner) => is_constant(&inner.expr),
         Expr::Block(inner) => of_block(&inner.block),
         Expr::If(ExprIf { then_branch, else_branch: Some((_, other)), .. }) => {
-            of_block(then_branch) && has_only_constant_branches(other)
+            of_block(then_branch) && is_constant(other)
         }
-        Expr::Match(choice) => choice.arms.iter().all(|arm| has_only_constant_branches(&arm.body)),
+        Expr::Match(choice) => choice.arms.iter().all(|arm| is_constant(&arm.body)),
         _ => false,
     }
 }
@@ -123,7 +113,7 @@ fn for_once(key: Key, func: &Func) -> Result<Key> {
     };
     match &key {
         Key::Template(lit, template) => check(lit, template, true)?,
-        Key::Expr(expr) | Key::Constant(expr) => {
+        Key::Expr(expr) => {
             for lit in templates_in(expr) {
                 // `key!` reports its own errors.
                 let Ok(template) = template::parse_with_variables(&lit) else { continue };

@@ -145,8 +145,8 @@ use crate::model::Lock;
 /// ```
 ///
 /// Only a string literal is a template. A `const` and `concat!(...)` are expressions, whose text is
-/// the key as it is: with `<id>` in it, all ids have one lock, and a warning is logged. With `once`,
-/// such a call fails.
+/// the key as it is. The call fails with `InvalidKey`
+/// if a `const` contains a placeholder, or if another text contains one that names a parameter.
 ///
 /// # Several keys
 ///

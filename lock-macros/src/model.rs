@@ -162,7 +162,7 @@ mod tests {
         assert!(matches!(template, Keys::One(Key::Template(_, it)) if it.parts.len() == 2));
         assert!(matches!(
             key(quote!(key = format!("a"), ttl = "5s")),
-            Keys::One(Key::Constant(Expr::Macro(_)))
+            Keys::One(Key::Expr(Expr::Macro(_)))
         ));
     }
 

@@ -27,7 +27,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl LockManager {
     /// Connects to the store at `endpoint`, with the default options of a [`Builder`]. **Redis needs a
-    /// [`key_prefix`](Builder::key_prefix),** so use [`builder`](Self::builder) for it.
+    /// [`key_prefix`](Builder::key_prefix),** as in `redis://localhost?key_prefix=lock:`.
     ///
     /// | URL | store |
     /// | --- | --- |
@@ -45,6 +45,10 @@ impl LockManager {
     /// Special characters of user and password are percent-encoded, such as `%23` for `#`. The database
     /// can also be given as `?db=1`, and `?protocol=resp2` avoids RESP3. The login for sentinels is
     /// `?sentinel_username=…&sentinel_password=…`, that for a Unix socket `?user=…&pass=…`.
+    ///
+    /// Each URL may also have the options `key_prefix`, `replicas`, `allow_eviction` and `allow_no_persistence` of the
+    /// [`Builder`], as in `?key_prefix=lock:&replicas=1`. A different value in the builder is an error. Other programs,
+    /// such as `psql`, may refuse such a URL.
     ///
     /// With `redlock://`, all clients of a lock must use the same ttl for it. A server votes only once it
     /// has been up, or has persisted every write, for the ttl and one more second.
@@ -64,7 +68,7 @@ impl LockManager {
     /// # Errors
     ///
     /// [`LockError::NotConfigured`] when the URL cannot be used, an option that the store needs is missing, Redis may
-    /// evict locks, or new tables in PostgreSQL would stop its logical replication.
+    /// evict locks or does not show its policy, or new tables in PostgreSQL would stop its logical replication.
     ///
     /// [`LockError::Unavailable`] when the server is unreachable, refuses the password, is not a Redis server, is a
     /// replica, lacks the required replicas, or does not run scripts.
@@ -128,12 +132,11 @@ impl LockManager {
 #[must_use = "the manager is created by `connect`, `connect_lazy`, `connect_store` or `store`"]
 pub struct Builder {
     options: Options,
-    key_prefix: Box<str>,
 }
 
 impl Builder {
     pub(crate) fn new() -> Self {
-        Self { options: Options::new(DEFAULT_TIMEOUT), key_prefix: Box::default() }
+        Self { options: Options::new(DEFAULT_TIMEOUT) }
     }
 
     /// How long a call without a `wait` waits for a silent store, connected or not: one second by default, at least
@@ -222,8 +225,7 @@ impl Builder {
     /// # }
     /// ```
     pub fn key_prefix(mut self, prefix: impl Into<Box<str>>) -> Self {
-        self.key_prefix = prefix.into();
-        self.options.has_key_prefix = true;
+        self.options.choices.key_prefix = Some(prefix.into().into());
         self
     }
 
@@ -254,12 +256,13 @@ impl Builder {
     /// ```
     #[cfg(feature = "redis")]
     pub fn replicas(mut self, replicas: u32) -> Self {
-        self.options.replicas = Some(replicas);
+        self.options.choices.replicas = Some(replicas);
         self
     }
 
-    /// Accepts a Redis that may evict keys when its memory is full: `false` by default. For providers that do not offer
-    /// `maxmemory-policy noeviction`. The other stores never evict.
+    /// Accepts a Redis that may evict keys when its memory is full, or does not show whether it may: `false` by default.
+    /// For providers that do not offer `maxmemory-policy noeviction`, or `INFO`. It includes
+    /// [`allow_no_persistence`](Self::allow_no_persistence). The other stores ignore it.
     ///
     /// Such a server may grant a held lock again, and forget that work with `once` is done. So keep it far from its
     /// memory limit, and do not use it as a cache.
@@ -274,7 +277,27 @@ impl Builder {
     /// ```
     #[cfg(feature = "redis")]
     pub fn allow_eviction(mut self, is_allowed: bool) -> Self {
-        self.options.allows_eviction = is_allowed;
+        self.options.choices.allow_eviction = Some(is_allowed);
+        self
+    }
+
+    /// Accepts calls with [`once`](crate::LockRequest::once) on a Redis that has neither an append-only file nor a replica:
+    /// `false` by default. The other stores ignore it.
+    ///
+    /// A crash of such a server loses the records since its last snapshot, so finished work runs again. That is harmless
+    /// for a cache, or on a developer's machine. Plain locks, jobs and leaders do not need this option.
+    ///
+    /// ```no_run
+    /// # use lock_runtime::{LockError, LockManager};
+    /// # async fn example() -> Result<(), LockError> {
+    /// let options = LockManager::builder().key_prefix("lock:").allow_no_persistence(true);
+    /// let locks = options.connect("redis://localhost").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[cfg(feature = "redis")]
+    pub fn allow_no_persistence(mut self, is_allowed: bool) -> Self {
+        self.options.choices.allow_no_persistence = Some(is_allowed);
         self
     }
 
@@ -344,7 +367,7 @@ impl Builder {
     /// ```
     #[cfg(feature = "postgres")]
     pub fn notifications(mut self, url: impl Into<String>) -> Self {
-        self.options.notifications = Some(url::trim(&url.into()).to_owned());
+        self.options.notifications = Some(contract::internal::trim_url(&url.into()).to_owned());
         self
     }
 
@@ -464,7 +487,12 @@ impl Builder {
             Location::Client(client) => url::open_client(&client, &self.options),
         };
         let store = store.map_err(LockError::not_configured)?;
-        Ok(LockManager::new(store, self.options.timeout, self.key_prefix.clone()))
+        Ok(self.manager(store))
+    }
+
+    fn manager(&self, store: Arc<dyn Store>) -> LockManager {
+        let key_prefix = self.options.choices.key_prefix.as_deref().unwrap_or_default();
+        LockManager::new(store, self.options.timeout, key_prefix.into())
     }
 
     /// Creates a manager that keeps its locks in a [custom store](crate::store), after one call of [`Store::verify`]
@@ -510,7 +538,7 @@ impl Builder {
     #[must_use]
     pub fn store(self, store: impl Store) -> LockManager {
         self.options.warn_about_ignored("custom");
-        LockManager::new(Arc::new(store), self.options.timeout, self.key_prefix)
+        self.manager(Arc::new(store))
     }
 }
 

@@ -118,7 +118,7 @@ pub use lock_macros::redis_lock;
 
 pub use attribute::outcome::Outcome;
 pub use builder::{Builder, Endpoint};
-pub use contract::{Key, Token, hide_keys};
+pub use contract::{Key, Token, hide_keys, show_keys};
 pub use error::{LockError, LossCause, Step};
 #[doc(no_inline)]
 pub use fence::Fence;

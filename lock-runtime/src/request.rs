@@ -142,7 +142,7 @@ impl LockRequest {
         // are. The limit is checked for each key, so that an endless iterator ends with an error.
         let mut sorted = BTreeSet::new();
         for key in keys {
-            let key = locks.prefixed(key.into());
+            let key = locks.prefixed(Key::as_written(key));
             sorted.insert(key.clone());
             let too_many = || {
                 (sorted.len() > MAX_KEYS)
@@ -346,8 +346,9 @@ impl LockRequest {
     /// [`mark_done`](LockGuard::mark_done). A crash between the work and its record lets the work run again,
     /// unless `postgres::mark_done` has written the record in the work's transaction. Needs one key and one holder; ZooKeeper and Redlock refuse it.
     ///
-    /// The key has to tell the operations apart. So the request fails with [`LockError::InvalidKey`] for a `&str` with a
-    /// placeholder such as `<id>`, and for a template whose last value is `null`, `None` or `undefined`.
+    /// The key has to tell the operations apart. So the request fails with [`LockError::InvalidKey`] for a template
+    /// with a value that prints as `null`, `None`, `undefined`, `""` or `Some("")`. It fails with
+    /// [`LockError::NotConfigured`] on a Redis that has neither an append-only file nor a replica.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -474,6 +475,12 @@ impl LockRequest {
 
     pub(crate) fn in_own_task(mut self) -> Self {
         self.0.spec.has_own_task = true;
+        self
+    }
+
+    /// Accepts a store that loses its records in a crash.
+    pub(crate) fn tolerating_lost_records(mut self) -> Self {
+        self.0.spec.tolerates_lost_records = true;
         self
     }
 

@@ -79,19 +79,21 @@ const SCHEMES: &[Scheme] = &[
     scheme!("zookeeper", "zookeeper", lock_runtime_zookeeper::open),
 ];
 
-/// Opens the store of a URL, without connecting. If `options` has no `connect_timeout`, it gets that of the URL.
+/// Opens the store of a URL, without connecting. `options` gets the choices of the URL, and its `connect_timeout` if it has
+/// none.
 ///
 /// # Errors
 ///
 /// Explains an invalid URL. The message quotes only the scheme, because the rest may be a password.
 pub(crate) fn open(url: &str, options: &mut Options) -> Result<Arc<dyn Store>, String> {
-    let (name, rest) = trim(url).split_once(':').unwrap_or_default();
+    let url = options.choices.take_from(url)?;
+    let (name, rest) = url.split_once(':').unwrap_or_default();
     let name = name.to_ascii_lowercase();
     // The error for an unknown scheme quotes it. This check keeps `user:password@host` and the like out of there.
     let is_scheme = name.chars().all(|c| c.is_ascii_lowercase() || matches!(c, '+' | '-'));
     let has_host = rest.starts_with("//") || name == "memory";
     if name.is_empty() || !is_scheme || !has_host {
-        return Err(explain_missing_scheme(trim(url)).to_owned());
+        return Err(explain_missing_scheme(&url).to_owned());
     }
     let Some(scheme) = SCHEMES.iter().find(|scheme| scheme.name == name) else {
         let help = "use redis://, redis-sentinel://, redis-cluster://, redlock://, etcd:// (with TLS: \
@@ -149,11 +151,13 @@ fn explain_missing_scheme(text: &str) -> &'static str {
 
 /// Returns the limit for connecting that a URL sets. Only PostgreSQL URLs have this option.
 ///
-/// `Builder::connect_timeout_for` passes the URL as the application gave it. So it is trimmed here too, or a URL in
-/// quotes could report another limit than `Builder::connect` uses.
+/// `Builder::connect_timeout_for` passes the URL as the application gave it. So it is cleaned here too, or a URL in
+/// quotes or with a `key_prefix` could report another limit than `Builder::connect` uses.
 #[cfg(feature = "postgres")]
 pub(crate) fn connect_timeout(url: &str) -> Option<Duration> {
-    lock_runtime_postgres::connect_timeout(trim(url))
+    lock_runtime_postgres::connect_timeout(
+        &contract::internal::Choices::default().take_from(url).ok()?,
+    )
 }
 
 #[cfg(not(feature = "postgres"))]
@@ -161,16 +165,11 @@ pub(crate) fn connect_timeout(_url: &str) -> Option<Duration> {
     None
 }
 
-/// Removes white space around a URL, the quotes that some readers of `.env` files leave, and the byte order mark with
-/// which some editors begin a file.
-pub(crate) fn trim(url: &str) -> &str {
-    let url = url.trim_start_matches('\u{feff}').trim();
-    let inside = |quote| url.strip_prefix(quote)?.strip_suffix(quote);
-    inside('"').or(inside('\'')).unwrap_or(url)
-}
-
 fn memory(url: &str, options: &Options) -> Result<Arc<dyn Store>, String> {
     options.refuse_replicas("memory://")?;
+    if url.contains('?') {
+        return Err("unknown option in the URL: memory:// takes `key_prefix`".to_owned());
+    }
     let name = url.trim_start_matches("memory:").trim_matches('/');
     Ok(if name.is_empty() { Arc::new(MemoryStore::default()) } else { MemoryStore::named(name) })
 }

@@ -82,6 +82,11 @@ pub(crate) enum Action {
     #[cfg(target_os = "linux")]
     #[command(hide = true)]
     Exec(Exec),
+
+    /// Kill the processes of a `run`, when standard input ends
+    #[cfg(target_os = "linux")]
+    #[command(hide = true)]
+    KillOrphans { run: u64 },
 }
 
 /// What to do with the locks of a store.

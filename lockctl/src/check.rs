@@ -46,9 +46,9 @@ const INCOMPLETE: u8 = 1;
 const SEVERAL_STORES: &str = "the URL probably leads to several unrelated servers, as behind a load balancer, and \
     each of them grants the same lock; every connection has to reach the same master or cluster";
 
-/// What to do if Redis has not revealed its `maxmemory-policy`.
-const EVICTION_ADVICE: &str = "not checked: whether Redis may evict locks; grant `+info` to this user, or make sure \
-    that `maxmemory-policy` is `noeviction`";
+/// The detail of the rows `once` and `replay` on a server for which the application would get an error.
+const ONCE_IS_REFUSED: &str = "Redis has neither an append-only file nor a replica, so calls with `once` are refused, \
+    and only jobs keep records; see the row `crash`, or accept the risk with `?allow_no_persistence=true` in the URL";
 
 /// What the settings of Redis can show without a trial: the row, the event that shows it, and the detail.
 const RISKS: [(&str, &str, &str); 2] = [
@@ -56,7 +56,7 @@ const RISKS: [(&str, &str, &str); 2] = [
         "crash",
         events::NO_APPEND_ONLY_FILE,
         "Redis has no append-only file, so a crash loses the locks and records since its last snapshot, and work can \
-         run twice; set `appendonly yes`",
+         run twice; set `appendonly yes`, or on a managed service, see docs/reference/managed.md",
     ),
     (
         "failover",
@@ -70,7 +70,7 @@ const RISKS: [(&str, &str, &str); 2] = [
 pub(crate) async fn check(store: &Store, ttl: Duration, json: bool) -> Result<u8, Error> {
     let mut table = Table { json, code: 0 };
     // Creating a manager finds the mistakes in the URL and the options. Any later `NotConfigured` is about the server.
-    let second = store.builder()?.connect_lazy(store.url()?)?;
+    let second = store.builder()?.allow_no_persistence(true).connect_lazy(store.url()?)?;
     let trials = match Trials::connect(store, second, ttl).await {
         Ok(trials) => trials,
         Err(error) => {
@@ -81,7 +81,7 @@ pub(crate) async fn check(store: &Store, ttl: Duration, json: bool) -> Result<u8
         }
     };
     let code = select! {
-        ended = run_all(&trials, &mut table) => ended.map(|()| table.code),
+        ended = run_all(store, &trials, &mut table) => ended.map(|()| table.code),
         Ok(()) = ctrl_c() => Ok(INTERRUPTED),
     };
     // Releases the locks of a trial that has failed or was interrupted.
@@ -89,7 +89,7 @@ pub(crate) async fn check(store: &Store, ttl: Duration, json: bool) -> Result<u8
     code
 }
 
-async fn run_all(trials: &Trials<'_>, table: &mut Table) -> Result<(), Error> {
+async fn run_all(store: &Store, trials: &Trials<'_>, table: &mut Table) -> Result<(), Error> {
     // Without these three, the others say nothing. On a silent store, each would also wait out its own time limit.
     table.add("lock", trials.lock().await, UNAVAILABLE)?;
     if table.code == 0 {
@@ -105,8 +105,14 @@ async fn run_all(trials: &Trials<'_>, table: &mut Table) -> Result<(), Error> {
     let (hand_over, permits, shared) = join!(trials.hand_over(), trials.permits(), trials.shared());
     table.add("hand-over", hand_over, INCOMPLETE)?;
     table.add("fences", trials.fences().await, INCOMPLETE)?;
-    table.add("once", trials.once().await, INCOMPLETE)?;
-    table.add("replay", trials.replay().await, INCOMPLETE)?;
+    // The trials run even on a Redis without persistence, because jobs work there, and need the same permissions.
+    let is_refused = has_logged(events::NO_PERSISTENCE) && !store.choices().allows_no_persistence();
+    for (name, outcome) in [("once", trials.once().await), ("replay", trials.replay().await)] {
+        match outcome {
+            Ok(_) if is_refused => table.print(name, "warning", ONCE_IS_REFUSED, false)?,
+            outcome => table.add(name, outcome, INCOMPLETE)?,
+        }
+    }
     table.add("permits", permits, INCOMPLETE)?;
     table.add("shared", shared, INCOMPLETE)?;
     table.add("list", trials.list().await, INCOMPLETE)?;
@@ -116,9 +122,6 @@ async fn run_all(trials: &Trials<'_>, table: &mut Table) -> Result<(), Error> {
     {
         report(&format!("plain locks no longer work: {}", with_causes(error.as_ref())));
         table.code = UNAVAILABLE;
-    }
-    if has_logged(events::EVICTION_UNKNOWN) {
-        report(&EVICTION_ADVICE);
     }
     let mut unchecked = Vec::new();
     for (name, event, detail) in RISKS {

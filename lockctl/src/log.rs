@@ -28,7 +28,7 @@ static SEEN: Mutex<BTreeSet<(&str, String, String)>> = Mutex::new(BTreeSet::new(
 
 /// The debug events that [`Warnings`] records and never prints, because `check` reports them in its own words.
 const FOR_CHECK: [&str; 3] =
-    [events::EVICTION_UNKNOWN, events::NO_APPEND_ONLY_FILE, events::UNAWAITED_REPLICAS];
+    [events::NO_PERSISTENCE, events::NO_APPEND_ONLY_FILE, events::UNAWAITED_REPLICAS];
 
 /// A message that has not occurred for this long is printed again, because it is probably about a
 /// new outage.
@@ -116,6 +116,7 @@ fn with_own_options(message: String) -> String {
         ("`.replicas(0)`", "`--replicas 0`"),
         ("`.replicas(1)`", "`--replicas 1`"),
         ("`.allow_eviction(true)`", "`--allow-eviction`"),
+        ("`.allow_no_persistence(true)`", "`--allow-no-persistence`"),
     ];
     options.iter().fold(message, |message, (method, option)| message.replace(method, option))
 }

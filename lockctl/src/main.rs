@@ -80,9 +80,9 @@ fn block_on(command: impl Future<Output = Result<u8, Error>>) -> Result<u8, Erro
 async fn execute(store: &Store, action: Action) -> Result<u8, Error> {
     match action {
         #[cfg(target_os = "linux")]
-        Action::Run(options) => run::run(store, &options).await,
-        Action::Check { ttl, json } => check::check(store, ttl, json).await,
-        Action::WithStore(action) => with_store(store, action).await,
+        Action::Run(options) => run::run(&store.with_choices_of_url()?, &options).await,
+        Action::Check { ttl, json } => check::check(&store.with_choices_of_url()?, ttl, json).await,
+        Action::WithStore(action) => with_store(&store.with_choices_of_url()?, action).await,
         Action::Schema => {
             output::print(postgres::SCHEMA.trim_end())?;
             Ok(0)
@@ -98,6 +98,8 @@ async fn execute(store: &Store, action: Action) -> Result<u8, Error> {
         }
         #[cfg(target_os = "linux")]
         Action::Exec(exec) => Ok(run::exec(&exec)),
+        #[cfg(target_os = "linux")]
+        Action::KillOrphans { run } => Ok(run::killer::kill_orphans(run)),
     }
 }
 

@@ -6,7 +6,7 @@
 //!
 //! 1. `acquire` connects and takes the lock, within `--wait`.
 //! 2. [`start`] starts the command by way of [`exec`], so that the kernel kills it if this process
-//!    dies.
+//!    dies. `killer` then kills what the command has started.
 //! 3. [`supervise`] passes signals on until the command ends. If the lease is not renewed, it sends
 //!    SIGTERM one *grace* period before the lease ends, and SIGKILL when it ends.
 //! 4. The lock is released, after `--once` has recorded a success.
@@ -17,6 +17,7 @@
 
 mod acquire;
 pub(crate) mod args;
+pub(crate) mod killer;
 mod nested;
 mod processes;
 mod signals;
@@ -37,7 +38,7 @@ use self::acquire::{Wait, request};
 use self::args::{Exec, Run};
 use self::processes::Processes;
 use self::signals::Signals;
-use crate::exit::{LOST, Usage};
+use crate::exit::{LOST, UNAVAILABLE, Usage};
 use crate::log::{report, report_error};
 use crate::store::Store;
 
@@ -72,7 +73,13 @@ pub(crate) async fn run(store: &Store, options: &Run) -> Result<u8, Error> {
         builder.connect(url).await
     };
     let locks = select! {
-        locks = wait.retry(connect) => locks?,
+        locks = wait.retry(connect) => match locks {
+            // A lazy manager finds the mistakes in the URL and the options, so this error is about the server.
+            Err(error @ LockError::NotConfigured { .. }) if builder.clone().connect_lazy(url).is_ok() => {
+                return Ok(refused_server(&error));
+            }
+            locks => locks?,
+        },
         signal = signals.next() => return Ok(code_of_signal(signal.as_raw())),
     };
     let acquire = async {
@@ -93,11 +100,18 @@ pub(crate) async fn run(store: &Store, options: &Run) -> Result<u8, Error> {
     code
 }
 
+/// Reports that the library refuses the server, and returns the exit code.
+fn refused_server(error: &LockError) -> u8 {
+    report_error(error);
+    UNAVAILABLE
+}
+
 /// Reports why the command does not run, and returns the exit code.
 fn skip(error: LockError, options: &Run, is_nested: bool) -> Result<u8, Error> {
     let code = match error {
         LockError::Done { .. } => 0,
         LockError::Busy { .. } => options.busy_exit_code,
+        LockError::NotConfigured { .. } => return Ok(refused_server(&error)),
         _ => return Err(error.into()),
     };
     // Other data under the key, such as a cache entry, may block every run. Even `--quiet` has to report that.

@@ -6,6 +6,7 @@ use std::{fs, path::PathBuf};
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
+use contract::internal::Choices;
 use lock_runtime::{Builder, LockManager};
 
 use crate::duration::parse_duration;
@@ -14,7 +15,7 @@ use crate::exit::Usage;
 const URL: &str = "The store: redis://127.0.0.1, postgres://host/database, etcd://host, zookeeper://host and others";
 
 // Without `Debug`, because the URL may contain a password.
-#[derive(Args)]
+#[derive(Args, Clone)]
 #[command(next_help_heading = "Store")]
 pub(crate) struct Store {
     #[arg(long, global = true, env = "LOCK_URL", hide_env_values = true, help = URL)]
@@ -36,9 +37,15 @@ pub(crate) struct Store {
     #[arg(long, global = true, env = "LOCKCTL_REPLICAS")]
     replicas: Option<u32>,
 
-    /// Accept a Redis that may evict locks and records when its memory is full
+    /// Accept a Redis that may evict locks and records when its memory is full, or does not show whether it may
     #[arg(long, global = true, env = "LOCKCTL_ALLOW_EVICTION", value_parser = BoolishValueParser::new())]
-    allow_eviction: bool,
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    allow_eviction: Option<bool>,
+
+    /// Accept `--once` on a Redis that has neither an append-only file nor a replica
+    #[arg(long, global = true, env = "LOCKCTL_ALLOW_NO_PERSISTENCE", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    allow_no_persistence: Option<bool>,
 
     /// Trust the certificate authorities in this PEM file instead of the system's
     #[cfg(feature = "tls")]
@@ -75,6 +82,21 @@ pub(crate) struct Store {
 }
 
 impl Store {
+    /// Moves the choices of the URL to the options. Listings need to know the prefix, and operators' commands override
+    /// some choices, which the library would refuse as a conflict with the URL.
+    pub(crate) fn with_choices_of_url(&self) -> Result<Self, Usage> {
+        let mut choices = self.choices();
+        let url = Some(choices.take_from(self.url()?).map_err(Usage::new)?);
+        let Choices { key_prefix: prefix, replicas, allow_eviction, allow_no_persistence } =
+            choices;
+        Ok(Self { url, prefix, replicas, allow_eviction, allow_no_persistence, ..self.clone() })
+    }
+
+    pub(crate) fn choices(&self) -> Choices {
+        let Self { replicas, allow_eviction, allow_no_persistence, .. } = *self;
+        Choices { key_prefix: self.prefix.clone(), replicas, allow_eviction, allow_no_persistence }
+    }
+
     /// Returns the URL of the store. clap cannot require it, because `schema`, `completions` and
     /// `man` need none.
     pub(crate) fn url(&self) -> Result<&str, Usage> {
@@ -98,7 +120,9 @@ impl Store {
 
     #[cfg_attr(not(feature = "tls"), expect(clippy::unnecessary_wraps, reason = "only files fail"))]
     pub(crate) fn builder(&self) -> Result<Builder, Usage> {
-        let mut builder = LockManager::builder().allow_eviction(self.allow_eviction);
+        let mut builder = LockManager::builder()
+            .allow_eviction(self.choices().allows_eviction())
+            .allow_no_persistence(self.choices().allows_no_persistence());
         if let Some(prefix) = &self.prefix {
             builder = builder.key_prefix(prefix.as_str());
         }

@@ -250,8 +250,6 @@ async fn fails_the_rows_whose_permissions_are_missing_in_redis() {
                 if missing == "+hmget" { &["hand-over", "permits", "shared"] } else { &[] };
             assert_eq!(report.with("unknown"), unknown, "{missing}: {report:#?}");
             assert!(report.detail("fences").contains("jobs, leaders and `lockctl run` need"));
-            // The manual's user lacks `+info`.
-            assert_eq!(report.count_messages("may evict locks; grant `+info`"), 1, "{report:#?}");
         }
     }))
     .await;

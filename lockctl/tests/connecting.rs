@@ -53,12 +53,11 @@ async fn runs_the_first_example_on_each_store() {
 }
 
 #[tokio::test]
-async fn warns_of_further_urls_that_become_the_path() {
-    let etcd = harness::Etcd::start_alone(&[]).await;
-    // The second scheme is read as a host. In place of `etcd`, this is one that leads to the test's own server.
-    let url = format!("{},127.0.0.1://{}", etcd.url(), etcd.addr(0));
-    let process = lockctl_at(&url, &["list"]);
-    process.line_matching("the URL repeats its scheme", LIMIT).await;
+async fn refuses_further_urls_that_would_become_the_path() {
+    for url in ["etcd://a,etcd://b", "zookeeper://a,zookeeper://b"] {
+        let (code, output) = bare(url, &[], "list").await;
+        assert!(code == Some(64) && output.contains("adding `/b` after"), "{output}");
+    }
 }
 
 #[cfg(feature = "tls")]
@@ -272,7 +271,7 @@ async fn demands_a_prefix_for_each_command_with_a_key() {
         assert!(code == Some(64) && output.contains("`--prefix ''`"), "{line}: {output}");
     }
     assert_eq!(bare(&redis.url(), &[], "list").await.0, Some(0));
-    let run = "run --key k:<id> --once 1m -- true";
+    let run = "run --key k:<id> --once 1m --allow-no-persistence -- true";
     assert_eq!(bare(&redis.url(), &[("LOCKCTL_PREFIX", "")], run).await, (Some(0), String::new()));
 }
 
@@ -291,9 +290,9 @@ async fn demands_replicas_only_to_take_a_lock() {
 async fn takes_no_lock_on_a_server_that_may_evict() {
     let redis = Server::builder().config("maxmemory 1gb").config("maxmemory-policy volatile-lru");
     let (redis, prefix) = (redis.start().await, ("LOCKCTL_PREFIX", "lock:"));
-    for (line, expected) in [("run --key k -- true", 64), ("check", 69)] {
+    for line in ["run --key k -- true", "check"] {
         let (code, output) = bare(&redis.url(), &[prefix], line).await;
-        assert_eq!(code, Some(expected), "{output}");
+        assert_eq!(code, Some(69), "{output}");
         assert!(
             output.contains("volatile-lru") && output.contains("`--allow-eviction`"),
             "{output}"
@@ -302,6 +301,39 @@ async fn takes_no_lock_on_a_server_that_may_evict() {
     let allowed = [prefix, ("LOCKCTL_ALLOW_EVICTION", "1")];
     assert_eq!(bare(&redis.url(), &allowed, "run --key k --once 1h -- true").await.0, Some(0));
     assert_eq!(bare(&redis.url(), &[prefix], "forget k").await.0, Some(0));
+}
+
+#[tokio::test]
+async fn refuses_once_on_a_server_without_persistence() {
+    let redis = Server::start().await;
+    let url = redis.url() + "?key_prefix=lock:";
+    let (code, output) = bare(&url, &[], "run --key k --once 1h -- echo ran").await;
+    assert!(code == Some(69) && output.contains("`--allow-no-persistence`"), "{output}");
+    assert!(!output.lines().any(|line| line == "ran"), "{output}");
+    assert_eq!(bare(&url, &[], "run --key k -- echo ran").await, (Some(0), "ran".to_owned()));
+
+    let (code, output) = bare(&url, &[], "check").await;
+    let row = output.lines().find(|line| line.starts_with("once")).expect(&output);
+    assert!(code == Some(0) && row.contains("calls with `once` are refused"), "{output}");
+}
+
+#[tokio::test]
+async fn needs_only_the_url() {
+    let redis = Server::start().await;
+    let url =
+        redis.url() + "?key_prefix=lock:&replicas=0&allow_eviction=false&allow_no_persistence=true";
+    assert_eq!(bare(&url, &[], "run --key k --once 1h -- true").await.0, Some(0));
+    let by_flag = bare(&redis.url(), &[], "records --prefix lock:").await.1;
+    let first_words = |text: &str| -> Vec<String> {
+        text.lines().map(|line| line.split(' ').next().unwrap().to_owned()).collect()
+    };
+    assert!(first_words(&by_flag).iter().any(|key| key.ends_with('k')), "{by_flag}");
+    assert_eq!(first_words(&bare(&url, &[], "records").await.1), first_words(&by_flag));
+    for flag in ["--prefix other:", "--replicas 1", "--allow-eviction"] {
+        let (code, output) = bare(&url, &[], &format!("forget k {flag}")).await;
+        assert!(code == Some(64) && output.contains("a different value"), "{output}");
+    }
+    assert_eq!(bare(&url, &[], "forget k").await.0, Some(0));
 }
 
 #[tokio::test]

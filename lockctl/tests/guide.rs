@@ -78,7 +78,7 @@ async fn incident(redis: &Server) -> Vec<Child> {
 
 #[tokio::test]
 async fn commands_print_what_the_guide_shows() {
-    let redis = Server::start().await;
+    let redis = Server::builder().config("appendonly yes").start().await;
     let _processes = incident(&redis).await;
     let blocks = PAGE.split("```console\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
     let examples: Vec<_> = blocks.flat_map(|block| block.split("$ ").skip(1)).collect();

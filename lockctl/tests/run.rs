@@ -261,6 +261,19 @@ async fn command_dies_with_a_killed_tool() {
     until_ended(started.split(' ').nth(1).unwrap(), LIMIT).await;
 }
 
+#[tokio::test]
+async fn steps_die_with_a_killed_tool() {
+    let redis = Server::start().await;
+    // The second has left the process group, and the third has cleared its environment.
+    for (key, before) in [("a", ""), ("b", "setsid -w"), ("c", "env -i")] {
+        let script = format!("{before} sh -c 'echo step $$; exec sleep 600'; true");
+        let holder = lockctl(&redis, &["run", "--key", key, "--", "sh", "-c", &script]);
+        let step = holder.line_matching("step", LIMIT).await;
+        holder.kill();
+        until_ended(step.split(' ').nth(1).unwrap(), LIMIT).await;
+    }
+}
+
 async fn wait_for_waiter(redis: &Server) {
     let mut connection = redis.connection().await;
     eventually("the other waits", LIMIT, async || {

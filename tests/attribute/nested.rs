@@ -331,6 +331,20 @@ async fn ends_a_run_of_a_job_after_the_body() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn records_no_run_whose_body_was_stopped() {
+    let shop = Shop::new();
+    let work = async |_| {
+        shop.begin_charge().await;
+        Ok::<_, LockError>(())
+    };
+    let job = shop.locks.job("sync").catch_up(SECOND * 60).max_hold(SECOND * 10);
+    job.at([SystemTime::now()], work).await.unwrap();
+    sleep(WORK).await;
+    assert!(!shop.events().contains(&"finished"));
+    assert_eq!(shop.locks.records("sync:").await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
 async fn reports_the_max_hold_of_a_job_while_a_body_goes_on() {
     let shop = Shop::new();
     let events = Arc::clone(&shop.events);

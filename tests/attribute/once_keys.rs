@@ -1,4 +1,4 @@
-//! With `once`, a key that lacks its value is refused, because all such calls would share one record.
+//! A key that lacks its value is refused. All such calls would share one lock, and with `once`, one record.
 
 use std::fmt::Debug;
 use std::time::{Duration, SystemTime};
@@ -33,15 +33,69 @@ async fn refuses_an_unfilled_placeholder_in_a_str() {
     let locks = LockManager::builder().key_prefix("<app>:").connect("memory://").await.unwrap();
     assert_invalid(locks.scope(pay(7)).await, "key!(");
     assert_invalid(locks.scope(choose(7, true)).await, "key!(");
-    assert_invalid(locks.lock(UNFILLED).once(DAY).await, "Key::from(");
+    assert_invalid(locks.lock(UNFILLED).await, "Key::from(");
+    assert_invalid(locks.lock_all(["a", UNFILLED]).await, "Key::from(");
+    assert_invalid(locks.lock_all(&["a", UNFILLED][..]).await, "Key::from(");
     for request in [
-        locks.lock(UNFILLED),
+        locks.lock_all([UNFILLED.to_owned()]),
         locks.lock("pay").once(DAY),
         locks.lock(UNFILLED.to_owned()).once(DAY),
         locks.lock(Key::from(UNFILLED)).once(DAY),
     ] {
         request.await.unwrap().release().await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn refuses_any_placeholder_in_a_const() {
+    const BOTH: [&str; 2] = ["a", UNFILLED];
+    #[redis_lock(key = UNFILLED, ttl = "30s")]
+    async fn one() -> Result<(), LockError> {
+        Ok(())
+    }
+    #[redis_lock(keys = BOTH, ttl = "30s")]
+    async fn several() -> Result<(), LockError> {
+        Ok(())
+    }
+
+    let locks = LockManager::in_memory();
+    assert_invalid(locks.scope(one()).await, "key!(");
+    assert_invalid(locks.scope(several()).await, "key!(");
+}
+
+#[tokio::test]
+async fn refuses_only_the_name_of_a_parameter_in_another_expression() {
+    struct Event(&'static str);
+    impl Event {
+        fn key(&self) -> &str {
+            self.0
+        }
+        #[redis_lock(key = self.key(), ttl = "30s", once = "1d", done = Ok(()), on_cancel = "stop")]
+        async fn apply(&self, _order: u64) -> Result<(), LockError> {
+            Ok(())
+        }
+    }
+    #[redis_lock(key = UNFILLED.to_owned(), ttl = "30s")]
+    async fn copied(id: u64) -> Result<u64, LockError> {
+        Ok(id)
+    }
+    #[redis_lock(key = Key::from(UNFILLED), ttl = "30s")]
+    async fn meant(id: u64) -> Result<u64, LockError> {
+        Ok(id)
+    }
+    #[redis_lock(keys = names.iter().copied(), ttl = "30s")]
+    async fn listed(names: &[&str]) -> Result<(), LockError> {
+        Ok(())
+    }
+
+    let locks = LockManager::in_memory();
+    assert_invalid(locks.scope(copied(7)).await, "key!(");
+    assert_invalid(locks.scope(Event("pay:<self.id>").apply(7)).await, "key!(");
+    assert_invalid(locks.scope(Event("pay:<order:04>").apply(7)).await, "key!(");
+    assert_invalid(locks.scope(listed(&["<names>"])).await, "key!(");
+    locks.scope(meant(7)).await.unwrap();
+    locks.scope(Event("<b>").apply(7)).await.unwrap();
+    locks.scope(listed(&["<b>"])).await.unwrap();
 }
 
 #[tokio::test]
@@ -63,16 +117,16 @@ async fn takes_the_text_of_a_client_as_it_is() {
 }
 
 #[tokio::test]
-async fn refuses_a_missing_value_only_at_the_end() {
+async fn refuses_each_missing_value() {
     #[redis_lock(key = "pay:<tenant>:<id>:charge", ttl = "30s", once = "1d", done = Ok(()), on_cancel = "stop")]
     async fn pay(tenant: &str, id: &str) -> Result<(), LockError> {
         Ok(())
     }
 
     let locks = LockManager::in_memory();
-    for id in ["null", "None", "undefined"] {
+    for id in ["null", "None", "undefined", r#""""#, r#"Some("")"#] {
         assert_invalid(locks.scope(pay("acme", id)).await, "as fixed text");
-        locks.scope(pay(id, "7")).await.unwrap();
+        assert_invalid(locks.scope(pay(id, "7")).await, "as fixed text");
 
         let key = key!("pay:<id>");
         assert_invalid(locks.lock(&key).once(DAY).await, "as fixed text");

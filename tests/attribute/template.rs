@@ -7,7 +7,6 @@ use lock_runtime::{LockError, redis_lock};
 use tokio::sync::Barrier;
 use tokio::time::timeout;
 
-use super::spans::Journal;
 use super::support::{AppError, locking, server, work};
 
 #[redis_lock(key = "kind:<type>", ttl = "5s")]
@@ -149,29 +148,6 @@ async fn accepts_constant_keys_and_expressions() {
     locking("global", no_placeholder()).await.unwrap();
     locking("cron", constant()).await.unwrap();
     assert_eq!(locking("expr:7:<id>", expression("7".to_owned())).await.unwrap(), "7");
-}
-
-#[redis_lock(key = concat!("concat:", "<id>"), ttl = "5s")]
-async fn concatenated(id: u64) -> Result<u64, AppError> {
-    Ok(id)
-}
-const NO_TEMPLATE: &str = "const:<id>";
-#[redis_lock(key = NO_TEMPLATE, ttl = "5s")]
-async fn constant_placeholder(id: u64) -> Result<u64, AppError> {
-    Ok(id)
-}
-
-#[tokio::test]
-async fn warns_once_about_a_placeholder_outside_of_a_literal() {
-    server().await;
-    Journal::take();
-    for id in [1, 2] {
-        assert_eq!(locking("concat:<id>", concatenated(id)).await.unwrap(), id);
-        assert_eq!(locking("const:<id>", constant_placeholder(id)).await.unwrap(), id);
-        locking("cron", constant()).await.unwrap();
-    }
-    let warnings = Journal::take().into_iter().filter(|line| line.contains("placeholder"));
-    assert_eq!(warnings.count(), 2);
 }
 
 #[tokio::test]

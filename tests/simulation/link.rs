@@ -103,11 +103,6 @@ impl Link {
             sleep(time).await;
         }
     }
-
-    fn check_values(&self) -> Result<(), StoreError> {
-        let refusal = || StoreError::Refused("no permission for values".into());
-        self.0.world.settings.may_use_values.then_some(()).ok_or_else(refusal)
-    }
 }
 
 async fn time_out() -> StoreError {
@@ -183,10 +178,7 @@ impl Store for Link {
     }
 
     fn record_with_value<'a>(&'a self, key: &'a Key) -> Reply<'a, Option<Record>> {
-        self.send(Access::Read, async {
-            self.check_values()?;
-            self.store().record_with_value(key).await
-        })
+        self.send(Access::Read, async { self.store().record_with_value(key).await })
     }
 
     fn set_record_with_value<'a>(
@@ -196,7 +188,6 @@ impl Store for Link {
         value: &'a RecordValue,
     ) -> Reply<'a, ()> {
         self.send(Access::Write, async move {
-            self.check_values()?;
             self.0.log(Event::Noted(String::from_utf8_lossy(value.as_bytes()).into()));
             self.store().set_record_with_value(key, keep, value).await
         })

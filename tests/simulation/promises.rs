@@ -231,7 +231,7 @@ impl<'a> Facts<'a> {
                 }
                 Event::Began(body @ Body { once: Some(due), .. }) => {
                     let Some(&(id, done)) = succeeded.get(&body.record()) else { continue };
-                    let has_note = body.keys == [JOB] && self.has_note(*due, at);
+                    let has_note = body.keys == [JOB] && self.has_right_clocks(*due, at);
                     let key = body.record().unwrap();
                     let is_excused = match recorded_until.get(&key) {
                         Some(until) if *until <= at => !(has_note && self.can_write(id, done)),

@@ -67,7 +67,8 @@ impl Service {
 
     async fn job(self) -> Result<(), LockError> {
         let Options { ttl, once, catch_up, max_hold, uses_at, .. } = self.instance.options;
-        let Settings { period, fails_one_in, .. } = self.instance.world.settings;
+        let Settings { period, fails_one_in, repeats_failed_runs, .. } =
+            self.instance.world.settings;
         let service = self.clone();
         let mut job = self.locks.job(JOB).ttl(ttl).once(once).catch_up(catch_up).on_failure(
             move |due, why| {
@@ -85,6 +86,9 @@ impl Service {
                 }
             },
         );
+        if repeats_failed_runs {
+            job = job.repeat_failed_runs();
+        }
         if let Some(limit) = max_hold {
             job = job.max_hold(limit);
         }

@@ -75,8 +75,7 @@ pub(crate) struct Settings {
     pub(crate) fails_one_in: u32,
     /// The longest time that a request or a reply is on its way.
     pub(crate) latency: Duration,
-    /// Whether the store's user has the permission for the values of records.
-    pub(crate) may_use_values: bool,
+    pub(crate) repeats_failed_runs: bool,
 }
 
 /// The number of an instance. A process that restarts gets a new one.
@@ -164,7 +163,7 @@ impl Story {
             period: SECOND * one_of(&mut rng, periods),
             fails_one_in: one_of(&mut rng, &[2, 12, 12]),
             latency: MS * one_of(&mut rng, &[0, 1, 3]),
-            may_use_values: rng.u8(..10) > 0,
+            repeats_failed_runs: rng.u8(..10) > 2,
         };
         let mut author = Author { rng, settings, steps: Vec::new(), up: Vec::new(), started: 0 };
         let (instances, pause) = match kind {

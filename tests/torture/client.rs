@@ -125,7 +125,10 @@ fn spawn(client: &Arc<Client>, mut random: Rng) -> JoinSet<()> {
 
 async fn connect(options: &Options) -> LockManager {
     loop {
-        let builder = LockManager::builder().key_prefix("").replicas(options.topology.replicas());
+        let builder = LockManager::builder()
+            .key_prefix("")
+            .allow_no_persistence(true)
+            .replicas(options.topology.replicas());
         match builder.connect(&options.url).await {
             Ok(locks) => return locks,
             Err(_) => sleep(Duration::from_millis(50)).await,

@@ -137,6 +137,7 @@ async fn output(store: &Store, line: &str) -> Result<String> {
 fn command(store: &Store, line: &str) -> tokio::process::Command {
     let mut command = tokio::process::Command::new(format!("{FOLDER}/bin/lockctl"));
     command.args(line.split(' ')).env("LOCK_URL", &store.url).env("LOCKCTL_PREFIX", PREFIX);
+    command.env("LOCKCTL_ALLOW_NO_PERSISTENCE", "1");
     command.stdin(Stdio::null()).kill_on_drop(true);
     command
 }

@@ -60,8 +60,14 @@ pub(super) async fn play(
     let shop =
         |name, locks| Shop { name, locks, charges: Arc::clone(&charges), events: events.clone() };
     let (a, b) = (
-        shop("A", LockManager::builder().key_prefix("").connect(url).await?),
-        shop("B", LockManager::builder().key_prefix("").connect(url).await?),
+        shop(
+            "A",
+            LockManager::builder().key_prefix("").allow_no_persistence(true).connect(url).await?,
+        ),
+        shop(
+            "B",
+            LockManager::builder().key_prefix("").allow_no_persistence(true).connect(url).await?,
+        ),
     );
     let second_click = async {
         sleep(Duration::from_millis(300)).await;

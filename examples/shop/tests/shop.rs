@@ -245,7 +245,12 @@ async fn adds_products_to_a_database_without_them() {
 #[tokio::test]
 async fn finishes_an_abandoned_payment_before_it_closes() {
     let redis = Server::start().await;
-    let locks = LockManager::builder().key_prefix("").connect(redis.url()).await.unwrap();
+    let locks = LockManager::builder()
+        .key_prefix("")
+        .allow_no_persistence(true)
+        .connect(redis.url())
+        .await
+        .unwrap();
     let folder = TempDir::new().unwrap();
     let shops = [Shop::open(folder.path(), &redis.url(), &["--latency", "3000"]).await];
     let has_begun = async || locks.holder("order:1").await.unwrap().is_some();

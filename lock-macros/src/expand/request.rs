@@ -2,11 +2,13 @@
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens as _, quote_spanned};
+use syn::ext::IdentExt as _;
 use syn::spanned::Spanned as _;
 use syn::{Error, Expr, Ident, LitStr, Path};
 
+use crate::func::Func;
 use crate::holders::Holders;
-use crate::keys::{Key, Keys, templates_in};
+use crate::keys::{Key, Keys, is_constant, templates_in};
 use crate::model::Lock;
 use crate::on_cancel::OnCancel;
 use crate::on_loss::OnLoss;
@@ -15,10 +17,10 @@ use crate::template::{Part, Template};
 use crate::times::{Time, Times, Wait};
 
 // request("order:<id>", KeyParts::new()….build()).ttl(…)
-pub(super) fn request(lock: &Lock) -> TokenStream {
+pub(super) fn request(lock: &Lock, func: &Func) -> TokenStream {
     let site = Span::mixed_site();
     let Lock { keys, times, holders, is_hot, manager, runtime, .. } = lock;
-    let (name, keys) = self::keys(keys, runtime);
+    let (name, keys) = self::keys(keys, func, runtime);
     let times = self::times(times);
     let holders = match holders {
         Holders::One => None,
@@ -48,12 +50,13 @@ pub(super) fn request(lock: &Lock) -> TokenStream {
 ///
 /// The name appears in metrics and logs. It consists of templates, because real keys would give a
 /// metric an unbounded number of labels.
-fn keys(keys: &Keys, runtime: &Path) -> (TokenStream, TokenStream) {
+fn keys(keys: &Keys, func: &Func, runtime: &Path) -> (TokenStream, TokenStream) {
     let site = Span::mixed_site();
     match keys {
-        Keys::One(one) => key(one, runtime),
+        Keys::One(one) => key(one, func, runtime),
         Keys::List(list) => {
-            let (names, keys): (Vec<_>, Vec<_>) = list.iter().map(|one| key(one, runtime)).unzip();
+            let (names, keys): (Vec<_>, Vec<_>) =
+                list.iter().map(|one| key(one, func, runtime)).unzip();
             let first = names.first();
             let others = names.iter().skip(1);
             (
@@ -61,23 +64,33 @@ fn keys(keys: &Keys, runtime: &Path) -> (TokenStream, TokenStream) {
                 quote_spanned!(site=> #runtime::__private::All([#(#keys),*])),
             )
         }
-        Keys::Iterator(expr) => (
-            name_of(expr),
-            quote_spanned!(site=> #runtime::__private::keys(::core::stringify!(#expr), #expr)),
-        ),
+        Keys::Iterator(expr) => {
+            let params = params(expr, func);
+            (name_of(expr), quote_spanned!(site=> #runtime::__private::keys(#params, #expr)))
+        }
     }
 }
 
-fn key(key: &Key, runtime: &Path) -> (TokenStream, TokenStream) {
+fn key(key: &Key, func: &Func, runtime: &Path) -> (TokenStream, TokenStream) {
     let site = Span::mixed_site();
     match key {
         Key::Template(lit, checked) => (lit.to_token_stream(), template(checked, runtime)),
-        Key::Expr(expr) => (name_of(expr), quote_spanned!(site=> #runtime::__private::key(#expr))),
-        Key::Constant(expr) => (
-            name_of(expr),
-            quote_spanned!(site=> #runtime::__private::constant_key(::core::stringify!(#expr), #expr)),
-        ),
+        Key::Expr(expr) => {
+            let params = params(expr, func);
+            (name_of(expr), quote_spanned!(site=> #runtime::__private::key(#params, #expr)))
+        }
     }
+}
+
+/// Generates the names of the parameters, for the check of placeholders at run time. For a constant, it generates `None`,
+/// which refuses every placeholder.
+fn params(expr: &Expr, func: &Func) -> TokenStream {
+    let site = Span::mixed_site();
+    if is_constant(expr) {
+        return quote_spanned!(site=> ::core::option::Option::None);
+    }
+    let names = func.params().into_iter().map(|param| param.ident.unraw().to_string());
+    quote_spanned!(site=> ::core::option::Option::Some(&[#(#names),*]))
 }
 
 /// Generates the name of a lock whose keys an expression computes: the templates of its `key!`

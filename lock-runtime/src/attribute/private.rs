@@ -74,13 +74,14 @@ impl<I: IntoIterator<Item = Key>> Target for All<I> {
     }
 }
 
+/// The names of a function's parameters, or `None` if the expression of its key is a `const`. No client chooses the text
+/// of a `const`, so any placeholder in it is a mistake.
+type Params = Option<&'static [&'static str]>;
+
 /// The keys that an expression evaluates to.
-pub fn keys<'a>(
-    expression: &'static str,
-    keys: impl Keys + 'a,
-) -> All<Box<dyn Iterator<Item = Key> + 'a>> {
+pub fn keys<'a>(params: Params, keys: impl Keys + 'a) -> All<Box<dyn Iterator<Item = Key> + 'a>> {
     // Boxed, so that a value of the wrong type is a single error.
-    All(Box::new(keys.into_keys().inspect(move |key| key.warn_about_placeholders(expression))))
+    All(Box::new(keys.into_keys(params)))
 }
 
 /// A type that can be the value of `keys`.
@@ -91,26 +92,22 @@ pub fn keys<'a>(
 )]
 pub trait Keys {
     /// The items as keys.
-    fn into_keys(self) -> impl Iterator<Item = Key>;
+    fn into_keys(self, params: Params) -> impl Iterator<Item = Key>;
 }
 
 #[diagnostic::do_not_recommend]
 impl<I: IntoIterator<Item: Into<Key>>> Keys for I {
-    fn into_keys(self) -> impl Iterator<Item = Key> {
-        self.into_iter().map(Key::as_written)
+    fn into_keys(self, params: Params) -> impl Iterator<Item = Key> {
+        self.into_iter().map(move |item| key(params, item))
     }
 }
 
-/// The key of an expression that uses a parameter. Its text may come from a client, so it is taken as it is.
-pub fn key(key: impl Into<Key>) -> Key {
-    key.into()
-}
-
-/// The key of an expression that uses no parameter, such as a `const`.
-pub fn constant_key(expression: &'static str, key: impl Into<Key>) -> Key {
-    let key = Key::as_written(key);
-    key.warn_about_placeholders(expression);
-    key
+/// The key that an expression evaluates to.
+pub fn key(params: Params, key: impl Into<Key>) -> Key {
+    match params {
+        Some(params) => Key::of_expression(key, params),
+        None => Key::as_written(key),
+    }
 }
 
 /// Checks that the value of a placeholder has a text.

@@ -29,7 +29,7 @@ pub(crate) struct ReleaseJob {
     /// The record that has to be written first.
     pub(crate) record: Option<Record>,
     /// See [`GrantedLease::token_if_recorded_in_transaction`].
-    pub(crate) in_transaction: Option<Token>,
+    pub(crate) transaction_token: Option<Token>,
     /// The template of the key.
     pub(crate) template: Option<&'static str>,
     /// How long the holder waited for the lock.
@@ -47,7 +47,7 @@ impl ReleaseJob {
         Self {
             release,
             record: None,
-            in_transaction: None,
+            transaction_token: None,
             template,
             waited: Duration::ZERO,
             until,
@@ -59,8 +59,8 @@ impl ReleaseJob {
     pub(crate) fn of(lease: &GrantedLease) -> Self {
         let GrantedLease { spec: Spec { template, terms, .. }, waited, .. } = *lease;
         let job = Self::new(lease.release_request(), template, terms.ttl);
-        let in_transaction = lease.token_if_recorded_in_transaction();
-        Self { record: lease.owed_record(), in_transaction, waited, ..job }
+        let transaction_token = lease.token_if_recorded_in_transaction();
+        Self { record: lease.owed_record(), transaction_token, waited, ..job }
     }
 
     /// Tries to release the lock, and returns whether the store has replied.
@@ -95,7 +95,7 @@ impl ReleaseJob {
 
     async fn write_record(&mut self, store: &dyn Store) -> Result<(), StoreError> {
         if let Some(record) = &self.record {
-            reconnect::write_owed_record(store, &self.release.key, record, self.in_transaction)
+            reconnect::write_owed_record(store, &self.release.key, record, self.transaction_token)
                 .await?;
             self.record = None;
         }

@@ -24,6 +24,8 @@ pub(crate) struct Spec {
     pub(crate) once: Option<Duration>,
     /// Whether the record has the result of the work as its value.
     pub(crate) replays: bool,
+    /// Whether a store that loses its records in a crash will do. A job needs a record only around the time of its run.
+    pub(crate) tolerates_lost_records: bool,
     /// Whether the lock is passed on to other calls of the manager; see `manager/hot.rs`.
     pub(crate) is_hot: bool,
     pub(crate) on_loss: OnLoss,
@@ -57,6 +59,7 @@ impl Default for Spec {
             fenced: false,
             once: None,
             replays: false,
+            tolerates_lost_records: false,
             is_hot: false,
             on_loss: OnLoss::Stop,
             has_own_task: false,

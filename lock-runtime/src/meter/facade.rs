@@ -191,10 +191,11 @@ impl JobMeter {
     }
 }
 
-/// Returns the key of a job as logs show it, or `<job>` when the process has too many.
+/// Returns the key of a job, or `<job>` when the process has too many.
 fn label_of_job(key: &Key) -> Arc<str> {
     static LABELS: Mutex<BTreeSet<Arc<str>>> = Mutex::new(BTreeSet::new());
-    let label = Arc::<str>::from(key.logged().to_string());
+    // `Key::from` drops the masking. Otherwise, the jobs of all tenants would share a label, and its timestamps.
+    let label = Arc::<str>::from(Key::from(key.as_str()).logged().to_string());
     let mut labels = lock(&LABELS);
     if labels.len() < MAX_JOB_LABELS {
         labels.insert(Arc::clone(&label));

@@ -95,6 +95,11 @@ async fn check_before_work(
     call: &Duplicate<'_>,
     is_behind: impl Fn() -> bool,
 ) -> Result<(), LockError> {
+    // This has to follow the grant, because the store examines a server only just before its first grant.
+    if !attempts.spec.tolerates_lost_records {
+        let check = attempts.manager.store().internals().check_persistence(attempts.key);
+        check.await.map_err(|error| attempts.failed(error))?;
+    }
     let (since, limit) = (now(), attempts.manager.timeout() * OVERLOAD_TIMEOUTS);
     loop {
         check_not_done(attempts, call).await?;

@@ -9,11 +9,13 @@
 //! | [`runner`] | the loop, which follows the clock, carries out the plan, and reports |
 //! | [`attempt`] | takes the two locks of a run, and runs the work |
 //! | [`note`] | stores which run has begun, and its outcome |
+//! | [`registration`] | refuses a second job with the same key |
 //! | [`times`] | the scheduled times of `every` and `at` |
 
 mod attempt;
 mod note;
 mod plan;
+mod registration;
 mod rules;
 mod runner;
 #[cfg(all(test, feature = "test-util"))]
@@ -25,7 +27,7 @@ use std::iter;
 use std::time::{Duration, SystemTime};
 
 use contract::Key;
-use contract::internal::{KeyExt as _, Throttle};
+use contract::internal::KeyExt as _;
 
 use self::runner::Runner;
 use self::times::Times;
@@ -36,9 +38,8 @@ use crate::manager::LockManager;
 
 /// A scheduled job: set its options, and then spawn [`every`](Self::every) or [`at`](Self::at) on every instance.
 ///
-/// The work runs once for each scheduled time, and never concurrently with another run of the job. If the work fails,
-/// each other instance that is queued for that run tries it once. So does one that starts within five minutes, unless
-/// the run has had five tries. A try that was queued behind another does not count towards the five. A run that was
+/// The work runs once for each scheduled time, and never concurrently with another run of the job. A run that fails is
+/// reported, and not repeated, unless the job has [`repeat_failed_runs`](Self::repeat_failed_runs). A run that was
 /// interrupted, as by a crash or a deployment, is repeated until the next run is due. The store has to support
 /// [`once`](crate::LockRequest::once).
 ///
@@ -66,9 +67,8 @@ pub struct Job {
     max_hold: Option<Duration>,
     once: Duration,
     catch_up: Duration,
+    repeats_failed_runs: bool,
     on_failure: Box<OnFailure>,
-    /// Limits the warning that the store refuses the job's note.
-    note_warning: Throttle,
 }
 
 type OnFailure = dyn Fn(SystemTime, &Failure) + Send + Sync;
@@ -152,20 +152,22 @@ impl LockManager {
     /// Returns a [`Job`], whose runs take the locks `key` and `key:<Unix time of the run>`.
     ///
     /// Jobs with the same key take each other's runs, even in different services. If services share a store, give each
-    /// its own [`key_prefix`](crate::Builder::key_prefix).
+    /// its own [`key_prefix`](crate::Builder::key_prefix). One manager refuses a second job with the same key.
     ///
     /// ```
     /// # use std::time::{Duration, SystemTime};
     /// # use lock_runtime::{LockError, LockManager};
     /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
     /// # async fn main() -> Result<(), LockError> {
-    /// # let locks = LockManager::in_memory();
     /// # let soon = SystemTime::now() + Duration::from_secs(60);
     /// let runs = std::cell::Cell::new(0);
-    /// let instance = || locks.job("sync").at([soon], async |_| {
-    ///     runs.set(runs.get() + 1);
-    ///     Ok::<_, LockError>(())
-    /// });
+    /// let instance = async || {
+    ///     let locks = LockManager::connect("memory://two-instances").await?;
+    ///     locks.job("sync").at([soon], async |_| {
+    ///         runs.set(runs.get() + 1);
+    ///         Ok::<_, LockError>(())
+    ///     }).await
+    /// };
     /// tokio::try_join!(instance(), instance())?;
     /// assert_eq!(runs.get(), 1);
     /// # Ok(())
@@ -180,14 +182,14 @@ impl LockManager {
             max_hold: None,
             once: Duration::from_secs(2 * 24 * 60 * 60),
             catch_up: Duration::ZERO,
+            repeats_failed_runs: false,
             on_failure: Box::new(|_, _| {}),
-            note_warning: Throttle::once(),
         }
     }
 }
 
 impl Job {
-    /// Stops a run after this time, up to 24 hours, so that the next instance repeats it. By default, there is no
+    /// Stops a run after this time, up to 24 hours. The run then counts as failed. By default, there is no
     /// limit, and a run that hangs holds up all later ones.
     ///
     /// The limit applies twice: to the requests between taking the job's lock and starting the work, and then afresh
@@ -235,6 +237,37 @@ impl Job {
     /// ```
     pub fn catch_up(mut self, limit: Duration) -> Self {
         self.catch_up = limit;
+        self
+    }
+
+    /// Lets other instances try a run whose work has returned `Err`, has panicked, or has reached
+    /// [`max_hold`](Self::max_hold). Use it for all work that is safe to repeat.
+    ///
+    /// Each other instance that is queued for the run gets one try, without a delay. So does one that starts within five minutes,
+    /// unless the run has had five tries. Each try begins at the start of the work, so a job that fails at its fourth
+    /// mail sends the first three again.
+    ///
+    /// ```
+    /// # use std::time::{Duration, SystemTime};
+    /// # use lock_runtime::{LockError, LockManager};
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), LockError> {
+    /// # let soon = SystemTime::now() + Duration::from_secs(60);
+    /// let tries = std::cell::Cell::new(0);
+    /// let instance = async || {
+    ///     let locks = LockManager::connect("memory://repeating").await?;
+    ///     locks.job("sync").repeat_failed_runs().at([soon], async |_| {
+    ///         tries.set(tries.get() + 1);
+    ///         Err("the supplier is down")
+    ///     }).await
+    /// };
+    /// tokio::try_join!(instance(), instance())?;
+    /// assert_eq!(tries.get(), 2);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn repeat_failed_runs(mut self) -> Self {
+        self.repeats_failed_runs = true;
         self
     }
 
@@ -379,8 +412,7 @@ impl Job {
     /// Runs `work` at each of the `times`, until they end or a shutdown begins.
     ///
     /// The times have to ascend, and to be the same on every instance. Times within one second count as one. A time
-    /// that has passed is skipped, unless its run was interrupted or has just failed, or
-    /// [`catch_up`](Self::catch_up) covers it.
+    /// that has passed is skipped, unless its run is [to be repeated](Job), or [`catch_up`](Self::catch_up) covers it.
     ///
     /// `Ok` does not mean that the runs have succeeded. [`on_failure`](Self::on_failure) reports those that have not.
     ///
@@ -403,7 +435,8 @@ impl Job {
     ///
     /// # Errors
     ///
-    /// A mistake in the program: an invalid key or option, or a store without `once`. Whatever an operator can fix in
+    /// A mistake in the program: an invalid key or option, the key of another job of this manager, or a store without
+    /// `once`. Whatever an operator can fix in
     /// the store, such as a missing permission, counts as an outage. The job tries out the locks `key` and `key:0` when
     /// it starts, so that both kinds show long before the first run.
     ///

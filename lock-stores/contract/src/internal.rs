@@ -15,6 +15,7 @@
 pub(crate) mod background;
 pub(crate) mod backoff;
 pub(crate) mod backpressure;
+pub(crate) mod choices;
 pub(crate) mod clock;
 pub mod events;
 pub(crate) mod jitter;
@@ -33,6 +34,7 @@ pub use self::background::{
 };
 pub use self::backoff::Backoff;
 pub use self::backpressure::Backpressure;
+pub use self::choices::{Choices, trim_url};
 pub use self::clock::lease::{Clock, Moment};
 pub use self::clock::{is_paused, noting_polls, now, runtime_with_timers, timed_out};
 pub use self::jitter::Jitter;

@@ -1,17 +1,16 @@
 //! [`Key`]: the name of a lock. [`escaping`] builds one from a template and its values.
 //!
-//! Building a key never fails, so that `key!` is a plain expression. If a value is empty or too long, the key remembers
-//! that, and the request for it fails with `LockError::InvalidKey`. It also remembers its [`Origin`], for `once`.
+//! Building a key never fails, so that `key!` is a plain expression. The key remembers its [`Flaw`], such as an empty
+//! value, and the request for it fails with `LockError::InvalidKey`. [`privacy`] decides what logs and errors show of it.
 
 pub(crate) mod escaping;
+pub(crate) mod privacy;
 
 use std::any::type_name;
 use std::hash::{Hash, Hasher};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::{cmp, fmt};
 
-use crate::internal::sync::lock;
 use crate::internal::text::{SHOWN, printable, quoted};
 
 /// Longest key, in bytes. Keys often contain a client's input, which must not fill the store.
@@ -21,30 +20,6 @@ const MAX_KEY: usize = 4096;
 const MAX_LOOK_UP: usize = 2 * MAX_KEY;
 /// Longest value of one placeholder, in bytes before escaping.
 const MAX_VALUE: usize = 512;
-
-/// Whether errors and logs leave keys out.
-static HIDDEN: AtomicBool = AtomicBool::new(false);
-
-/// Leaves the keys of locks out of error messages and log events from now on, in the whole process: for keys
-/// that contain personal data. Log events still have the template, such as `order:<id>`.
-///
-/// Metrics and the fields of spans never contain keys. `LockError::key` still returns the key.
-///
-/// ```
-/// # use lock_runtime::{LockError, LockManager};
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), LockError> {
-/// # let locks = LockManager::in_memory();
-/// lock_runtime::hide_keys();
-/// let _guard = locks.lock("user:ada@example.com").await?;
-/// let error = locks.lock("user:ada@example.com").await.unwrap_err();
-/// assert!(!error.to_string().contains("ada@example.com"));
-/// # Ok(())
-/// # }
-/// ```
-pub fn hide_keys() {
-    HIDDEN.store(true, Ordering::Relaxed);
-}
 
 /// The name of a lock, such as `order:42`. Cheap to clone.
 ///
@@ -60,31 +35,27 @@ pub fn hide_keys() {
 /// ```
 #[derive(Clone)]
 pub struct Key {
+    /// The name in the store, followed by its masked form if it has one. They share the allocation, so that a key stays
+    /// as small as a `String`.
     text: Arc<str>,
-    /// How many bytes of the text are the prefix of a manager.
+    /// How many bytes at the start of the text are the prefix of a manager.
     prefix: u16,
-    invalid: Option<InvalidValue>,
-    origin: Origin,
+    /// How many bytes at the end of the text are the masked form, which lacks the prefix.
+    masked: u16,
+    flaw: Option<Flaw>,
 }
 
-/// Whether a key may lack the value that tells its calls apart. Such calls share a lock, which only makes them wait. But
-/// with `once`, they also share a record, and all but the first are skipped.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Origin {
-    /// A `&str`, which is usually a literal or a `const`. A placeholder in it was never filled.
-    Str,
-    /// A template whose last value is a word for "no value", such as `null`.
-    NoValue,
-    #[default]
-    Other,
-}
-
-/// The first value of a template that could not go into the key.
+/// Why a key does not seem to be the one that the program means.
 #[derive(Debug, Clone, Copy)]
-struct InvalidValue {
-    /// Where its placeholder stands instead, in bytes after the prefix.
-    at: u16,
-    problem: Problem,
+enum Flaw {
+    /// The first value of a template that could not go into the key. Its placeholder stands there instead, `at` this many
+    /// bytes after the prefix.
+    InvalidValue { at: u16, problem: Problem },
+    /// A plain text has a placeholder, which nothing has filled in.
+    Placeholder,
+    /// A value of a template is a word for "no value", such as `null`. Such calls share a lock, which only makes them
+    /// wait. But with `once`, they also share a record, and all but the first are skipped.
+    NoValue,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -108,20 +79,17 @@ impl Key {
     /// # }
     /// ```
     #[must_use]
+    #[inline]
     pub fn as_str(&self) -> &str {
-        &self.text
-    }
-
-    fn unless_hidden(&self) -> &str {
-        if HIDDEN.load(Ordering::Relaxed) { "(hidden)" } else { &self.text }
+        &self.text[..self.text.len() - usize::from(self.masked)]
     }
 
     fn without_prefix(&self) -> &str {
-        &self.text[self.prefix.into()..]
+        &self.as_str()[self.prefix.into()..]
     }
 
     fn value_error(&self) -> Option<String> {
-        let InvalidValue { at, problem } = self.invalid?;
+        let Some(Flaw::InvalidValue { at, problem }) = self.flaw else { return None };
         let rest = self.without_prefix().get(at.into()..).unwrap_or_default();
         let placeholder = rest.split_inclusive('>').next().unwrap_or_default();
         Some(match problem {
@@ -132,27 +100,43 @@ impl Key {
     }
 
     fn length_error(&self, limit: usize) -> Option<String> {
-        let length = self.text.len();
+        let length = self.as_str().len();
         (length > limit).then(|| format!("it has {length} bytes, and the limit is {limit}"))
     }
 
-    /// Whether the key is a `&str` with text such as `<id>`, `<order.id>` or `<n:04>`.
-    fn has_placeholder(&self) -> bool {
-        let is_path = |text: &str| text.chars().all(|c| c.is_alphanumeric() || "_.:".contains(c));
-        let mut texts =
-            self.without_prefix().split('<').skip(1).filter_map(|text| text.split_once('>'));
-        self.origin == Origin::Str
-            && texts.any(|(text, _)| {
-                text.starts_with(|c: char| c.is_alphabetic() || c == '_') && is_path(text)
-            })
+    /// Marks the key if it has text such as `<id>`, `<order.id>` or `<n:04>`, and `is_mistake` holds for the first name in
+    /// that text.
+    fn with_placeholder_checked(self, is_mistake: impl Fn(&str) -> bool) -> Self {
+        let is_placeholder = |text: &&str| {
+            text.starts_with(|c: char| c.is_alphabetic() || c == '_')
+                && text.chars().all(|c| c.is_alphanumeric() || "_.:".contains(c))
+        };
+        let texts =
+            self.as_str().split('<').skip(1).filter_map(|text| Some(text.split_once('>')?.0));
+        let mut names =
+            texts.filter(is_placeholder).filter_map(|text| text.split(['.', ':']).next());
+        if names.any(is_mistake) { Self { flaw: Some(Flaw::Placeholder), ..self } } else { self }
     }
+}
+
+/// Whether `K` is `T`, or a reference to it. `TypeId` would need a `'static` type.
+fn is_type<K, T>() -> bool {
+    [type_name::<T>(), type_name::<&T>()].contains(&type_name::<K>())
 }
 
 /// The methods of [`Key`] that only our own crates use.
 #[doc(hidden)]
 pub trait KeyExt: Sized {
-    /// Converts what a program has passed as a key, and remembers whether that was a `&str`.
+    /// Converts what a program has passed as a key. A `&str` is usually a literal or a `const`, so a placeholder in it is
+    /// a mistake. `From<&str>` cannot check that, because `Key::from("…")` is the way to say that the text is meant.
     fn as_written<K: Into<Self>>(key: K) -> Self;
+
+    /// Converts the value of an expression in the attribute. Its text may come from a client, so a placeholder is a mistake
+    /// only if it names one of the function's `params`.
+    fn of_expression<K: Into<Self>>(key: K, params: &[&str]) -> Self;
+
+    /// Returns a new key that begins with this one, and masks the same values.
+    fn with_suffix(&self, suffix: &str) -> Self;
 
     /// The same key with the prefix of a manager, instead of that of another one. A key that has the prefix already,
     /// because it comes from a guard or an error, does not get it twice.
@@ -172,19 +156,33 @@ pub trait KeyExt: Sized {
 
     /// Why the key cannot name an operation with `once`, if it cannot.
     fn once_error(&self) -> Option<&'static str>;
-
-    /// Logs a warning if the key is a `&str` with a placeholder, which only a template can have. Each
-    /// expression is reported once.
-    fn warn_about_placeholders(&self, expression: &'static str);
 }
 
 impl KeyExt for Key {
     fn as_written<K: Into<Self>>(key: K) -> Self {
-        // `From<&str>` cannot do this, because `Key::from("…")` is the way to say that the text is meant. `TypeId` would
-        // need a `'static` type.
-        let is_str = [type_name::<&str>(), type_name::<&&str>()].contains(&type_name::<K>());
-        let key = key.into();
-        if is_str { Self { origin: Origin::Str, ..key } } else { key }
+        if is_type::<K, &str>() {
+            key.into().with_placeholder_checked(|_| true)
+        } else {
+            key.into()
+        }
+    }
+
+    fn of_expression<K: Into<Self>>(key: K, params: &[&str]) -> Self {
+        if !is_type::<K, &str>() && !is_type::<K, String>() {
+            return key.into();
+        }
+        // A parameter that only the key was meant to use has often been renamed to `_id`, to silence the compiler.
+        let is_param =
+            |name: &str| params.iter().any(|it| *it == name || it.strip_prefix('_') == Some(name));
+        key.into().with_placeholder_checked(is_param)
+    }
+
+    fn with_suffix(&self, suffix: &str) -> Self {
+        let masked = self.masked_form().map(|masked| [self.prefix(), masked, suffix].concat());
+        Self::with_masked_form(
+            [self.as_str(), suffix].concat(),
+            masked.as_deref().unwrap_or_default(),
+        )
     }
 
     fn with_prefix(self, prefix: &str) -> Self {
@@ -201,12 +199,19 @@ impl KeyExt for Key {
     }
 
     fn logged(&self) -> impl fmt::Display {
-        printable(self.unless_hidden(), SHOWN)
+        Logged(self)
     }
 
     fn error(&self) -> Option<String> {
         if self.without_prefix().is_empty() {
             return Some("it is empty".to_owned());
+        }
+        if let Some(Flaw::Placeholder) = self.flaw {
+            return Some(
+                "a placeholder in a plain text is not filled in, so this is not the lock of that value; build the key \
+                 with `key!(…)`, or if you mean this text, as when it comes from a client, with `Key::from(…)`"
+                    .to_owned(),
+            );
         }
         self.length_error(MAX_KEY).or_else(|| self.value_error())
     }
@@ -216,39 +221,27 @@ impl KeyExt for Key {
     }
 
     fn once_error(&self) -> Option<&'static str> {
-        if self.origin == Origin::NoValue {
-            return Some(
-                "its last value is `null`, `None` or `undefined`, so with `once`, all calls that lack an id would \
-                 count as duplicates; if that is a real id, write it as fixed text, as in `key!(\"pay:null\")`",
-            );
-        }
-        self.has_placeholder().then_some(
-            "a placeholder in a `&str` is not filled in, so with `once`, all calls would count as duplicates; build \
-             the key with `key!(…)`, or if you mean this text, with `Key::from(…)`",
+        matches!(self.flaw, Some(Flaw::NoValue)).then_some(
+            "one of its values is `null`, `None`, `undefined`, `\"\"` or `Some(\"\")`, so with `once`, all calls that \
+             lack it would count as duplicates; if you mean that value, write it as fixed text, as in \
+             `key!(\"event:None:<id>\")`",
         )
     }
+}
 
-    fn warn_about_placeholders(&self, expression: &'static str) {
-        static REPORTED: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
-        if !self.has_placeholder() {
-            return;
-        }
-        let mut reported = lock(&REPORTED);
-        if !reported.contains(&expression) {
-            reported.push(expression);
-            drop(reported);
-            tracing::warn!(
-                expression,
-                "the key contains a placeholder, which has a meaning only in a string literal"
-            );
-        }
+/// Builds its text only if the event is really logged.
+struct Logged<'a>(&'a Key);
+
+impl fmt::Display for Logged<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        printable(&self.0.shown(), SHOWN).fmt(f)
     }
 }
 
 /// Keys are equal if the store knows them by the same name.
 impl PartialEq for Key {
     fn eq(&self, other: &Self) -> bool {
-        self.text == other.text
+        self.as_str() == other.as_str()
     }
 }
 
@@ -262,19 +255,19 @@ impl PartialOrd for Key {
 
 impl Ord for Key {
     fn cmp(&self, other: &Self) -> cmp::Ordering {
-        self.text.cmp(&other.text)
+        self.as_str().cmp(other.as_str())
     }
 }
 
 impl Hash for Key {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.text.hash(state);
+        self.as_str().hash(state);
     }
 }
 
 impl From<&str> for Key {
     fn from(key: &str) -> Self {
-        Self { text: key.into(), prefix: 0, invalid: None, origin: Origin::Other }
+        Self { text: key.into(), prefix: 0, masked: 0, flaw: None }
     }
 }
 
@@ -305,20 +298,20 @@ impl From<&Key> for Key {
 
 impl AsRef<str> for Key {
     fn as_ref(&self) -> &str {
-        &self.text
+        self.as_str()
     }
 }
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
+        f.write_str(self.as_str())
     }
 }
 
-/// Writes the key in quotes, and only the beginning of a long key, because errors quote it.
+/// Writes the key as errors quote it: with masked values, and only the beginning of a long key.
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&quoted(self.unless_hidden()))
+        f.write_str(&quoted(&self.shown()))
     }
 }
 
@@ -351,10 +344,10 @@ mod tests {
     #[test]
     fn recognises_placeholders() {
         for key in ["order:<id>", "<order.id>", "a:<b:<n:04>", "<größe>", "<_n>"] {
-            assert!(Key::as_written(key).has_placeholder(), "{key}");
+            assert!(Key::as_written(key).error().is_some(), "{key}");
         }
         for key in ["order:7", "a<b", "a>b", "<>", "< id >", "<1>", "a<-b>", "1<2:3>2", "<a b>"] {
-            assert!(!Key::as_written(key).has_placeholder(), "{key}");
+            assert!(Key::as_written(key).error().is_none(), "{key}");
         }
     }
 }

@@ -89,8 +89,9 @@ fn config(options: &Options, newest_epoch: watch::Receiver<Epoch>) -> Config {
     let limits = Limits::from(options);
     Config {
         limits,
-        replication: Replication::to(options.replicas.unwrap_or(0), limits),
-        allows_eviction: options.allows_eviction,
+        replication: Replication::to(options.choices.replicas.unwrap_or(0), limits),
+        allows_eviction: options.choices.allows_eviction(),
+        allows_no_persistence: options.choices.allows_no_persistence(),
         approvals: Approvals::default(),
         is_cluster: false,
         names_in_url: Vec::new(),

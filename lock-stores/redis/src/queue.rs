@@ -54,6 +54,7 @@ use transport::Need;
 use self::contention::Contention;
 use self::pending::PendingAcquires;
 use self::value::LockValue;
+use super::client::checks::check_persistence;
 use super::client::config::{Config, PushHandler};
 use super::client::connection::{Connection, PerConnection};
 use super::client::error::ErrorReply as _;
@@ -385,6 +386,10 @@ impl Store for QueueStore {
 impl StoreInternals for QueueStore {
     fn allowance(&self) -> Duration {
         self.router.latency().allowance()
+    }
+
+    fn check_persistence<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async { check_persistence(&self.router.connection(key.as_str()).await?).await })
     }
 
     fn close_connections(&self) {

@@ -6,7 +6,6 @@
 
 use std::net::IpAddr;
 
-use contract::internal::events;
 use percent_encoding::percent_decode_str;
 
 use super::authority;
@@ -156,14 +155,14 @@ impl ServerList {
         let form = format!("user:password@host:{default_port},host:{default_port}/prefix");
         let list =
             Self::read(url, default_port).map_err(|problem| explain(url, &problem, &form))?;
-        // Not an error, because a service that runs with such a URL keeps its locks below that accidental path.
+        // The second scheme would be read as a host, and the rest as the path. So two orders of the same servers would
+        // not exclude each other.
         if is_list_of_urls(url) {
-            tracing::warn!(
-                name: events::SETUP,
-                path = list.path,
-                "the URL repeats its scheme, so the second scheme is read as a host, and the rest as the path of \
-                 the locks; write the scheme only once; that changes the path, so stop all instances first"
-            );
+            let path = list.path.replace('%', "%25").replace('/', "%2F");
+            return Err(format!(
+                "the URL repeats its scheme; write it only once, before the first server; if this service has run with \
+                 that URL, keep its locks and records by adding `/{path}` after the last server"
+            ));
         }
         Ok(list)
     }
@@ -211,12 +210,16 @@ mod tests {
         let list = ServerList::parse("etcd://app:a%2Fb@a, [::1]:2/locks/", 2379).unwrap();
         assert_eq!(list.name("etcd"), "etcd://a:2379,[::1]:2/locks");
         assert_eq!(list.login, Some(("app".to_owned(), "a/b".to_owned())));
+        let advised = ServerList::parse("etcd://a:1,b:1,c:1/b:1,etcd:%2F%2Fc:1", 2379).unwrap();
+        assert_eq!(advised.path, "b:1,etcd://c:1");
         for (url, problem) in [
             ("etcd://app:s3cret/1@a", "comes before the `@`"),
             ("etcd://app:s3cret@a?x=1", "contains a `?`"),
             ("etcd://a/locks&password=s3cret", "no `?`"),
             ("etcd://app@a", "no password"),
             ("etcd://", "empty host"),
+            ("etcd://a,etcd://b", "adding `/b` after"),
+            ("etcd://a:1,etcd://b:1,etcd://c:1", "adding `/b:1,etcd:%2F%2Fc:1` after"),
         ] {
             let error = ServerList::parse(url, 2379).unwrap_err();
             assert!(error.contains(problem) && !error.contains("s3cret"), "{error}");

@@ -318,7 +318,7 @@ async fn release_all(held: Vec<LockGuard>) -> Result<(), LockError> {
 }
 
 async fn connect(store: &Store) -> Result<LockManager, Error> {
-    Ok(store.builder()?.connect(store.url()?).await?)
+    Ok(store.builder()?.allow_no_persistence(true).connect(store.url()?).await?)
 }
 
 /// Returns whether the store grants a lock that it should refuse.

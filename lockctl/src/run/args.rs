@@ -24,8 +24,7 @@ signal that stops it, the lock is held until these have ended, too; they are kil
 
 If the lock cannot be kept, the command is stopped, with all that it has started.
 
-If lockctl itself is killed, the kernel kills the command, but not the processes that the \
-command has started.";
+If lockctl itself is killed, the command and the processes that it has started are killed too.";
 
 /// The longest `max_hold` that the library allows.
 const LONGEST_HOLD: Duration = Duration::from_secs(24 * 60 * 60);

@@ -20,6 +20,7 @@ use rustix::process::{
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::timeout;
 
+use super::killer::Killer;
 use crate::log::report;
 
 /// The first and the longest interval at which SIGKILL is repeated. It doubles, so that a process
@@ -46,10 +47,12 @@ pub(crate) struct Processes {
     /// settings, so it counts as a request to stop only if the command ends within the grace.
     hung_up: Option<Instant>,
     /// Descendants from before the command started, as when a shell with background jobs runs
-    /// `exec lockctl …`. They are not part of the command, and are neither signalled nor awaited.
+    /// `exec lockctl …`, and the killer. They are not part of the command, and are neither signalled nor awaited.
     inherited: Vec<Pid>,
     /// Received when a child has ended.
     ended: unix::Signal,
+    /// `None` after a normal end of the command.
+    killer: Option<Killer>,
 }
 
 /// Makes this process a subreaper. Fails if it could not find all processes of a command, because
@@ -76,12 +79,17 @@ impl Processes {
     /// Starts the command. [`adopt_orphans`] has to come first.
     pub(crate) fn start(command: &mut Command) -> io::Result<Self> {
         let ended = signal(SignalKind::child())?;
-        let inherited = descendants(&[]);
+        let mut inherited = descendants(&[]);
+        let mut killer = Killer::start(command)?;
+        inherited.push(killer.pid());
         let has_group = !has_terminal();
         if has_group {
             command.process_group(0);
         }
         let command = Pid::from_child(&command.spawn()?);
+        if has_group {
+            report_failed_signal(killer.add_group(command));
+        }
         Ok(Self {
             command,
             has_group,
@@ -90,6 +98,7 @@ impl Processes {
             hung_up: None,
             inherited,
             ended,
+            killer: Some(killer),
         })
     }
 
@@ -97,7 +106,14 @@ impl Processes {
     pub(crate) async fn command_ended(&mut self) -> io::Result<WaitStatus> {
         loop {
             match wait(WaitOptions::NOHANG)? {
-                Some((pid, status)) if pid == self.command => return Ok(status),
+                Some((pid, status)) if pid == self.command => {
+                    // What is left after a normal end may be a daemon, which has to stay alive. Without the killer as a
+                    // child, `descendants` also needs no scan.
+                    if !self.has_to_end && self.hung_up.is_none() && status.exited() {
+                        self.killer = None;
+                    }
+                    return Ok(status);
+                }
                 // An adopted process has exited. Waiting for it has removed its zombie.
                 Some(_) => {}
                 None => drop(self.ended.recv().await),
@@ -195,9 +211,8 @@ impl Processes {
         loop {
             match wait(WaitOptions::NOHANG) {
                 Ok(Some(_)) => {}
-                // Some child is still running. If none was inherited, it belongs to the command.
-                // Otherwise only `/proc` can tell.
-                Ok(None) if self.inherited.is_empty() || self.any_running() => {
+                // Some child is still running. Only `/proc` can tell whether it belongs to the command.
+                Ok(None) if self.any_running() => {
                     let _ = self.ended.recv().await;
                 }
                 _ => return,

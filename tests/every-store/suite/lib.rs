@@ -114,7 +114,7 @@ pub fn is_exception<B: Backend>(test: &str) -> bool {
 
 /// Returns a builder that has made the choices which Redis demands, and neither changes a key nor waits for a replica.
 pub fn unprefixed() -> Builder {
-    LockManager::builder().key_prefix("").replicas(0)
+    LockManager::builder().key_prefix("").allow_no_persistence(true).replicas(0)
 }
 
 /// Returns an [`unprefixed`] builder with the timeout of the tests.

@@ -24,7 +24,12 @@ pub(crate) async fn setup() -> (Server, LockManager, MultiplexedConnection) {
 
 /// Returns a manager whose server knows the scripts.
 async fn connect(server: &Server) -> LockManager {
-    let locks = LockManager::builder().key_prefix("").connect(server.url()).await.unwrap();
+    let locks = LockManager::builder()
+        .key_prefix("")
+        .allow_no_persistence(true)
+        .connect(server.url())
+        .await
+        .unwrap();
     locks.lock("warm").await.unwrap().release().await.unwrap();
     locks
 }

@@ -65,6 +65,31 @@ async fn goes_on_when_a_permission_is_given_back() {
 }
 
 #[tokio::test]
+async fn does_no_run_without_the_permission_for_the_note() {
+    let (server, _, mut redis) = setup().await;
+    let keys = "~sync* ~{sync* ~lock-runtime:fence:* ~lock-runtime:done:*";
+    run(&mut redis, &format!("ACL SETUSER app on >pass {keys} &* +@all")).await;
+    let locks =
+        LockManager::builder().key_prefix("").connect(server.url_as("app", "pass")).await.unwrap();
+    let (sender, mut events) = unbounded_channel();
+    let failures = sender.clone();
+    let job =
+        locks.job("sync").on_failure(move |_, failure| failures.send(failure.to_string()).unwrap());
+    tokio::spawn(job.every(SECOND, async move |_| sender.send("ran".to_owned())));
+
+    let mut next = async || timeout(LIMIT, events.recv()).await.unwrap().unwrap();
+    loop {
+        let event = next().await;
+        assert_ne!(event, "ran");
+        if event.contains("NOPERM") {
+            break;
+        }
+    }
+    run(&mut redis, "ACL SETUSER app ~lock-runtime:value:*").await;
+    while next().await != "ran" {}
+}
+
+#[tokio::test]
 async fn reports_a_run_once_while_writes_are_refused() {
     let (_server, locks, mut redis) = setup().await;
     run(&mut redis, "CONFIG SET maxmemory 1").await;

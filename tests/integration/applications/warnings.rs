@@ -71,29 +71,6 @@ async fn names_the_held_keys_for_a_fence_of_another_key() {
 }
 
 #[tokio::test]
-async fn warns_of_a_placeholder_only_in_a_constant() {
-    const KEY: &str = "webhook:<id>";
-    #[redis_lock(key = KEY, ttl = "30s")]
-    async fn constant() -> Result<(), LockError> {
-        Ok(())
-    }
-    #[redis_lock(keys = [key!("webhook:<id>"), id], ttl = "30s")]
-    async fn filled(id: &str) -> Result<(), LockError> {
-        Ok(())
-    }
-
-    if !records_warnings().await {
-        return;
-    }
-    let locks = LockManager::in_memory();
-    locks.scope(filled("<b>")).await.unwrap();
-    assert_eq!(take_warnings(), [""; 0]);
-    locks.scope(constant()).await.unwrap();
-    let [warning] = take_warnings().try_into().unwrap();
-    assert!(warning.contains("contains a placeholder"), "{warning}");
-}
-
-#[tokio::test]
 async fn warns_of_what_a_dropped_caller_leaves_undone() {
     #[redis_lock(key = "pay:<id>", ttl = "30s", wait = "5s", once = "1h", done = Ok(()), on_cancel = "stop")]
     async fn pay(id: u64) -> anyhow::Result<()> {
@@ -184,22 +161,54 @@ async fn names_current_when_only_the_attribute_has_a_manager() {
 }
 
 #[tokio::test]
-async fn warns_of_a_leader_that_returns_and_of_two_jobs_with_one_key() {
+async fn warns_of_a_leader_that_returns() {
     if !records_warnings().await {
         return;
     }
     let locks = LockManager::in_memory();
     locks.lead("outbox", async |_| Ok::<_, LockError>(())).await.unwrap();
-    let year = Duration::from_secs(365 * 24 * 3_600);
-    let job = |key| locks.job(key).every(year, async |_| Ok::<_, LockError>(()));
-    let jobs = futures_util::future::join_all(["sync", "report", "sync"].map(job));
-    assert!(futures_util::FutureExt::now_or_never(jobs).is_none());
-    let [leader, job] = &take_warnings()[..] else { panic!("not two warnings") };
+    let [leader] = take_warnings().try_into().unwrap();
     assert!(
         leader.contains("no longer stands for election") && leader.contains("outbox"),
         "{leader}"
     );
-    assert!(job.contains("two jobs have the same key") && job.contains("key=sync"), "{job}");
+}
+
+#[tokio::test]
+async fn masks_the_values_of_a_template_in_logs_and_errors() {
+    if !records_warnings().await {
+        return;
+    }
+    let store = lock_runtime::testing::TestStore::new();
+    let (locks, shop, address) = (store.manager(), 7, "grace@example.org");
+    let key = key!("login:<shop>:<address>");
+    let guard = locks.lock(&key).await.unwrap();
+    store.take_away(&key);
+    let error = guard.run(std::future::pending::<()>()).await.unwrap_err();
+    assert_eq!(error.key().unwrap().to_string(), "login:7:grace@example.org");
+
+    // The lock of a job's run is derived from its key.
+    let job = locks.job(key!("digest:<shop>:<address>")).catch_up(Duration::from_secs(60));
+    let lose = async |run: lock_runtime::tasks::Run| {
+        let due = run.due().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+        store.take_away(format!("digest:7:{address}:{due}"));
+        std::future::pending::<Result<(), LockError>>().await
+    };
+    let (report, mut reports) = tokio::sync::mpsc::unbounded_channel();
+    let job = job.on_failure(move |_, failure| report.send(failure.to_string()).unwrap());
+    let failure = tokio::select! {
+        _ = job.at([SystemTime::now()], lose) => panic!("the job has ended"),
+        failure = reports.recv() => failure.unwrap(),
+    };
+
+    let mut texts = take_warnings();
+    assert!(texts.len() >= 2, "{texts:?}");
+    texts.extend([error.to_string(), format!("{error:?}"), failure]);
+    for text in texts {
+        assert!(text.contains(":7:….org") && !text.contains("grace"), "{text}");
+    }
+    lock_runtime::show_keys();
+    assert!(error.to_string().contains("login:7:grace@example.org"), "{error}");
 }
 
 #[tokio::test]

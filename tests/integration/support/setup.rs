@@ -123,5 +123,5 @@ pub(crate) async fn warmed(url: impl AsRef<str>) -> LockManager {
 
 /// Returns a builder that has made the choices which Redis demands, and neither changes a key nor waits for a replica.
 pub(crate) fn unprefixed() -> Builder {
-    LockManager::builder().key_prefix("").replicas(0)
+    LockManager::builder().key_prefix("").allow_no_persistence(true).replicas(0)
 }

@@ -1,6 +1,7 @@
 //! The set-ups of Redis that would lose work, and are refused.
 
 use std::fmt::Debug;
+use std::time::SystemTime;
 
 use harness::{Cluster, Proxy, Sentinels, Server, redlock_url, run_on_all};
 use lock_runtime::{LockError, LockManager};
@@ -50,9 +51,76 @@ async fn lists_each_missing_choice() {
         assert_eq!(with_prefix.is_err(), has_failover, "{url}");
         assert!(!refusal(builder().replicas(0).connect_lazy(url)).contains("replicas"));
         builder().key_prefix("").replicas(0).connect_lazy(url).unwrap();
+        assert!(message.contains("`?key_prefix=lock:`"), "{message}");
+        builder().connect_lazy(format!("{url}?key_prefix=&replicas=0")).unwrap();
     }
     let client = redis::Client::open("redis://localhost").unwrap();
     assert!(refusal(LockManager::connect(client).await).contains("key prefix"));
+}
+
+#[tokio::test]
+async fn takes_choices_from_the_url() {
+    let server = Server::builder().config("unixsocket redis.sock").start().await;
+    run_on_all([&server], EVICT).await;
+    let socket = format!("redis+unix://{}/redis.sock?db=1&", server.dir().display());
+    for address in ["memory://?".to_owned(), server.url() + "?", socket] {
+        for prefix in ["", "lock:"] {
+            let url = format!("{address}key_prefix={prefix}&allow_eviction=true");
+            let builder = || LockManager::builder().timeout(PATIENCE);
+            let locks = builder().key_prefix(prefix).connect(&url).await.unwrap();
+            locks.lock("k").once(LONG_TTL).await.unwrap().release().await.unwrap();
+            let guard = builder().connect(&url).await.unwrap().lock("k").await.unwrap();
+            assert_eq!(guard.key().as_str(), format!("{prefix}k"));
+
+            for other in [builder().key_prefix("other:"), builder().allow_eviction(false)] {
+                assert!(refusal(other.connect_lazy(&url)).contains("a different value"));
+            }
+        }
+    }
+    assert!(
+        refusal(LockManager::connect("memory://?key_prefx=a").await).contains("unknown option")
+    );
+}
+
+/// Connects without accepting any risk.
+async fn connect_with_defaults(url: &str) -> LockManager {
+    LockManager::builder().timeout(PATIENCE).key_prefix("").replicas(0).connect(url).await.unwrap()
+}
+
+#[tokio::test]
+async fn refuses_only_once_until_the_server_persists() {
+    let server = Server::start().await;
+    let locks = connect_with_defaults(&server.url()).await;
+    let lazy =
+        LockManager::builder().timeout(PATIENCE).key_prefix("").connect_lazy(server.url()).unwrap();
+    for locks in [&locks, &lazy] {
+        let message = refusal(locks.lock("k").once(LONG_TTL).wait(PATIENCE).await);
+        for part in
+            ["`appendonly yes`", "`.allow_no_persistence(true)`", "`?allow_no_persistence=true`"]
+        {
+            assert!(message.contains(part), "{message}");
+        }
+        take_turn(locks.lock("k")).await;
+    }
+    let job = locks.job("sync").catch_up(LONG_TTL);
+    job.at([SystemTime::now()], async |_| Ok::<_, &str>(())).await.unwrap();
+    assert_eq!(locks.records("sync:").await.unwrap().len(), 1);
+    let accepting = connect_with_defaults(&(server.url() + "?allow_no_persistence=true")).await;
+    take_turn(accepting.lock("k").once(LONG_TTL)).await;
+
+    run_on_all([&server], "CONFIG SET appendonly yes").await;
+    take_turn(locks.lock("k").once(LONG_TTL)).await;
+}
+
+#[tokio::test]
+async fn accepts_once_on_a_master_and_on_its_promoted_replica() {
+    let master = Server::start().await;
+    let replica_of = format!("replicaof {} {}", master.addr().ip(), master.port());
+    let replica = Server::builder().config(&replica_of).start().await;
+    master.wait_for_replicas(1).await;
+    take_turn(connect_with_defaults(&master.url()).await.lock("a").once(LONG_TTL)).await;
+    run_on_all([&replica], "REPLICAOF NO ONE").await;
+    take_turn(connect_with_defaults(&replica.url()).await.lock("b").once(LONG_TTL)).await;
 }
 
 /// Checks a store whose `servers` may all evict, until the setting is mended.

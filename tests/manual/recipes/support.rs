@@ -10,6 +10,11 @@ pub(crate) const IN_A_ROW: u64 = 50;
 /// Starts a Redis server, and returns it with a manager.
 pub(crate) async fn setup() -> (Server, LockManager) {
     let server = Server::start().await;
-    let locks = LockManager::builder().key_prefix("").connect(server.url()).await.unwrap();
+    let locks = LockManager::builder()
+        .key_prefix("")
+        .allow_no_persistence(true)
+        .connect(server.url())
+        .await
+        .unwrap();
     (server, locks)
 }

@@ -27,7 +27,8 @@ impl Facts<'_> {
                 let crashes = so_far.iter().filter(|it| !self.has_outcome(it)).count();
                 if last.outcome == Outcome::Succeeded
                     || crashes >= MAX_CRASHES
-                    || !self.has_note(due, next)
+                    || self.has_failed(last) && !self.settings.repeats_failed_runs
+                    || !self.has_right_clocks(due, next)
                 {
                     break;
                 }
@@ -169,7 +170,7 @@ impl Facts<'_> {
             .collect();
         tries.sort_unstable();
         for (&(_, before), &(at, due)) in tries.iter().zip(tries.iter().skip(1)) {
-            if due < before && self.has_note(before, at) {
+            if due < before && self.has_right_clocks(before, at) {
                 return Err((JOB, at, format!("the run of {due} comes after that of {before}")));
             }
         }
@@ -204,12 +205,10 @@ impl Facts<'_> {
         let rounds = 1 + earlier.windows(2).filter(begins_round).count();
         let grace = if rounds < MAX_TRIES { RETRY_WINDOW + MAX_SKEW * 2 } else { SECOND };
         // Work that fails during a shutdown counts as stopped.
-        let failed_before_start = |it: &Try| {
-            self.has_failed(it)
-                && !self.is_stopped_by_program(it)
-                && self.has_outcome(it)
-                && it.time.end + grace < up.start
+        let is_noted_failure = |it: &Try| {
+            self.has_failed(it) && !self.is_stopped_by_program(it) && self.has_outcome(it)
         };
+        let failed_before_start = |it: &Try| is_noted_failure(it) && it.time.end + grace < up.start;
         let has_crashed = |it: &&Try| {
             it.outcome == Outcome::Stopped
                 && !self.has_failed(it)
@@ -219,6 +218,8 @@ impl Facts<'_> {
             None
         } else if earlier.iter().any(|it| it.instance == this.instance && self.has_failed(it)) {
             Some("its work has failed there")
+        } else if !self.settings.repeats_failed_runs && earlier.iter().any(is_noted_failure) {
+            Some("it has failed, and the job does not repeat failed runs")
         } else if is_newcomer && earlier.is_empty() && !self.was_noted_elsewhere(due, this) {
             Some("it has started after that time")
         } else if is_newcomer && earlier.last().is_some_and(failed_before_start) {
@@ -227,9 +228,7 @@ impl Facts<'_> {
             Some("it has started after the next time")
         } else if this.time.start > time + *once / 2 + RECORD_WAIT + REACTION {
             Some("half of `once` has passed")
-        } else if self.settings.may_use_values
-            && earlier.iter().filter(has_crashed).count() >= MAX_CRASHES
-        {
+        } else if earlier.iter().filter(has_crashed).count() >= MAX_CRASHES {
             Some("it keeps crashing")
         } else {
             None
@@ -278,13 +277,8 @@ impl Facts<'_> {
         Ok(())
     }
 
-    /// Whether the instances can rely on the note of a run until this time.
-    pub(super) fn has_note(&self, due: u64, until: Duration) -> bool {
-        self.settings.may_use_values && self.has_right_clocks(due, until)
-    }
-
     /// With a wrong clock, the instances disagree about which run is the current one, and a run may begin early.
-    fn has_right_clocks(&self, due: u64, until: Duration) -> bool {
+    pub(super) fn has_right_clocks(&self, due: u64, until: Duration) -> bool {
         let time = time_of(due).saturating_sub(MAX_SKEW)..until;
         let is_early = |due: u64, it: &Try| it.time.start + MAX_SKEW < time_of(due);
         // An instance may still be queued for an early run when its clock is right again.

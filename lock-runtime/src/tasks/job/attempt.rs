@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use contract::internal::patience::{self, Caller, Patience};
-use contract::internal::{Backoff, KeyExt as _, StoreErrorExt as _, now, retry};
+use contract::internal::{Backoff, KeyExt as _, now, retry};
 use contract::{Key, StoreError};
 use tokio::time::sleep;
 
@@ -61,13 +61,21 @@ impl Job {
                 Ok(guard) => drop(guard.release().await),
                 Err(LockError::Busy { .. } | LockError::Done { .. }) => {}
                 Err(error) => {
-                    let (key, error) = (self.key.logged(), end_at_mistake(error)?);
-                    tracing::error!(%key, %error, "the job cannot run until this is mended");
+                    self.report_obstacle(&end_at_mistake(error)?);
                     has_replied = false;
                 }
             }
         }
+        // The note needs further permissions.
+        if has_replied && let Err(error) = unless_stopping(&self.locks, self.read_note()).await? {
+            self.report_obstacle(&error);
+            has_replied = false;
+        }
         Ok(has_replied)
+    }
+
+    fn report_obstacle(&self, error: &LockError) {
+        tracing::error!(key = %self.key.logged(), %error, "the job cannot run until this is mended");
     }
 
     /// Queues for the lock of the job.
@@ -94,16 +102,15 @@ impl Job {
     }
 
     /// Completes when the note shows that the run has begun. Errors of the store are ignored, because the concurrent
-    /// request for the lock reports them. A refusal ends the polling, because it usually means a missing permission.
+    /// request for the lock reports them.
     ///
     /// Only one read is pending at a time. It waits with the other reads of records, so it delays no renewal.
     pub(super) async fn await_beginning(&self, due: SystemTime) {
         for earlier in 0.. {
             sleep(NOTE_POLLS.delay(earlier)).await;
-            match Note::read(&self.locks, &self.key).await {
-                Ok(Some(note)) if note.is_of(due) => return,
-                Err(error) if error.is_refused() => std::future::pending().await,
-                _ => {}
+            if matches!(Note::read(&self.locks, &self.key).await, Ok(Some(note)) if note.is_of(due))
+            {
+                return;
             }
         }
     }
@@ -116,10 +123,7 @@ impl Job {
         now: SystemTime,
         clock: BelievedTime,
     ) -> Result<Try<'_>, Ending> {
-        let read = job_lock
-            .run(persist(&self.locks, &self.key, || Note::read(&self.locks, &self.key)))
-            .await?;
-        let stored = self.unless_refused(read)?.flatten();
+        let stored = job_lock.run(self.read_note()).await??;
         // The grant of the run's lock has shown that there is no record.
         match decide(policy, run, stored, false, now) {
             Verdict::Begin => {}
@@ -135,10 +139,10 @@ impl Job {
             verdict => {
                 // No work has run, so a loss does not matter.
                 let _ = (run_lock.release().await, job_lock.release().await);
-                return Err(if let Verdict::Refuse(failure) = verdict {
-                    Ending::Refused(failure)
-                } else {
-                    Ending::FoundDone
+                return Err(match verdict {
+                    Verdict::Refuse(failure) => Ending::Refused(failure),
+                    Verdict::Failed => Ending::FoundFailed,
+                    _ => Ending::FoundDone,
                 });
             }
         }
@@ -161,34 +165,18 @@ impl Job {
             let lifetime = begun.lifetime(self.once);
             let write =
                 persist(&self.locks, &self.key, || begun.write(&self.locks, &self.key, lifetime));
-            if self.unless_refused(note.job_lock.run(write).await?)?.is_none() {
-                note.begun = None;
-            }
+            note.job_lock.run(write).await??;
         }
         Ok(Try { run_lock, note })
     }
 
-    /// Returns `None` if the store refuses the note, and logs that once. The user may lack the permission for values,
-    /// and a run without a note is better than no run. Any other error is an outage.
-    fn unless_refused<T>(&self, reply: Result<T, LockError>) -> Result<Option<T>, LockError> {
-        match reply {
-            Ok(value) => Ok(Some(value)),
-            Err(LockError::Unavailable { source: error, .. }) if error.is_refused() => {
-                if self.note_warning.allows() {
-                    tracing::warn!(
-                        key = %self.key.logged(), %error,
-                        "the job cannot note that a run has begun, so a run that is interrupted may not be repeated"
-                    );
-                }
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
+    async fn read_note(&self) -> Result<Option<Note>, LockError> {
+        persist(&self.locks, &self.key, || Note::read(&self.locks, &self.key)).await
     }
 
     /// Returns the key of a run, without the prefix of the manager.
-    pub(super) fn key_of(&self, due: SystemTime) -> String {
-        format!("{}:{}", self.key, unix_seconds(due))
+    pub(super) fn key_of(&self, due: SystemTime) -> Key {
+        self.key.with_suffix(&format!(":{}", unix_seconds(due)))
     }
 
     fn request_for_job(&self) -> LockRequest {
@@ -198,7 +186,7 @@ impl Job {
 
     fn request_for(&self, due: SystemTime) -> LockRequest {
         let request = self.locks.lock(self.key_of(due)).ttl(self.ttl).once(self.once);
-        request.template("<job>:<due>").quiet()
+        request.template("<job>:<due>").tolerating_lost_records().quiet()
     }
 
     fn limited(&self, request: LockRequest) -> LockRequest {
@@ -222,16 +210,20 @@ impl Try<'_> {
         let mut result = None;
         let body = async {
             let work = async { work(Run { due, lease: job_lock.lease() }).await };
-            // Marked in the same poll in which the work ends, so that no loss or drop can leave a success unmarked.
-            if result.insert(catch_failure(&note.job.locks, work).await).is_ok() {
+            let ended = catch_failure(&note.job.locks, work).await;
+            if ended.is_ok() {
+                // The work may have left a body with `on_cancel = "finish"` behind. If that is stopped, so is the run.
+                run_lock.inner_bodies_ended().await;
+                // Marked in the same poll in which the run ends, so that no loss or drop can leave a success unmarked.
                 run_lock.mark_done();
             }
+            result = Some(ended);
         };
         let held = job_lock.run(run_lock.run(body)).await.and_then(|under_run_lock| under_run_lock);
         let ending;
         (note.outcome, ending) = match (result, held) {
             // Work may end early with an error when it sees the shutdown, and the tasks that it has spawned get no more
-            // locks. As a failure, that run would be repeated only by an instance that starts within minutes.
+            // locks. As a failure, that run would not be repeated.
             (Some(Err(failure)), _) if note.job.locks.activity().check_serving().is_err() => {
                 (Outcome::Stopped, Ending::Failed(failure))
             }
@@ -245,9 +237,8 @@ impl Try<'_> {
             (None, Err(lost)) => (Outcome::Unknown, Ending::Interrupted(lost)),
             _ => (Outcome::Succeeded, Ending::Succeeded { loss: None }),
         };
-        // The work may have left a body with `on_cancel = "finish"` behind. The record has to wait for it, and the note
-        // must not overtake the record. `job_lock.run` ends the wait at a loss, because the note can be written only
-        // while the store keeps the job's lock.
+        // Failed work may have left such a body behind too, and the next try must not begin beside it. `job_lock.run` ends
+        // the wait at a loss, because the note can be written only while the store keeps the job's lock.
         let _ = job_lock.run(run_lock.inner_bodies_ended()).await;
         // This writes the record of a success. A release that the store has not confirmed goes on in the background.
         let mut loss = run_lock.release().await.err().filter(LockError::is_lost);

@@ -7,12 +7,13 @@
 //!  "tries":1,"crashes":0,"outcome":"failed","failed_at":1900000025000000000}
 //! ```
 //!
-//! Only the holder of the job's lock writes it. No exclusion depends on it, and each success also has its record. So a
-//! job works without a note. A stored note may lack `tries`, `outcome` and `failed_at`, so these have defaults.
+//! Only the holder of the job's lock writes it. No exclusion depends on it, and each success also has its record.
+//! A stored note may lack `tries`, `outcome` and `failed_at`, so these have defaults.
 
 use std::str;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use contract::internal::KeyExt as _;
 use contract::{Key, RecordValue, StoreError};
 
 use super::times::unix_seconds;
@@ -180,7 +181,7 @@ impl Note {
 
 /// Returns a key that is no longer than that of a run, and that the prefix of the runs, `<job>:`, does not match.
 fn key_of(locks: &LockManager, job: &Key) -> Key {
-    locks.prefixed(format!("{job}#begun").into())
+    locks.prefixed(job.with_suffix("#begun"))
 }
 
 #[cfg(test)]

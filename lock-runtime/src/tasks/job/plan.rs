@@ -83,6 +83,8 @@ pub(super) enum Ending {
     Succeeded { loss: Option<LockError> },
     /// An earlier try has succeeded.
     FoundDone,
+    /// An earlier try has failed, and the job does not repeat failed runs.
+    FoundFailed,
     /// The work has returned an error, has panicked, or has reached `max_hold`.
     Failed(Failure),
     /// A lock was lost, or a shutdown has stopped the work.
@@ -104,12 +106,13 @@ impl Plan {
     pub(super) fn new(
         catch_up: Duration,
         max_delay: Duration,
+        repeats_failed_runs: bool,
         latest: Option<SystemTime>,
         upcoming: Option<SystemTime>,
     ) -> Self {
         let is_by_hand = upcoming.is_none() && !catch_up.is_zero();
         Self {
-            policy: Policy { catch_up, max_delay, is_by_hand },
+            policy: Policy { catch_up, max_delay, is_by_hand, repeats_failed_runs },
             current: latest.map(Candidate::new),
             // A time before the start is not this instance's to report, unless making it up is all that it has to do.
             needs_report: is_by_hand,
@@ -184,7 +187,9 @@ impl Plan {
         let state = match ending {
             Ending::Succeeded { .. } | Ending::FoundDone => State::Settled,
             // The instance now looks only to learn of another's success.
-            Ending::Failed(_) | Ending::Refused(_) => State::Look { earlier: 1 },
+            Ending::Failed(_) | Ending::FoundFailed | Ending::Refused(_) => {
+                State::Look { earlier: 1 }
+            }
             Ending::Interrupted(_) | Ending::Unavailable(_) => State::Outage,
         };
         self.owed = self.owed.filter(|_| state != State::Settled);
@@ -260,6 +265,8 @@ impl Plan {
             Verdict::Done => {
                 (self.state, self.owed, self.needs_report) = (State::Settled, None, false);
             }
+            // The looks go on, because someone may make up for the run by hand.
+            Verdict::Failed => self.needs_report = false,
             Verdict::Begin | Verdict::BeginAfterWait => self.state = State::Queue,
             // A time from the note may only seem to be the latest, because another instance is about to begin a later
             // run. The looks go on then, or this instance would not repeat that run after an interruption.

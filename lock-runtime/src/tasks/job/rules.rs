@@ -30,6 +30,7 @@ pub(super) struct Policy {
     pub(super) max_delay: Duration,
     /// Whether `catch_up` is set and all times had passed at the start, which is how a program makes up for one run.
     pub(super) is_by_hand: bool,
+    pub(super) repeats_failed_runs: bool,
 }
 
 /// A run, and this instance's history with it.
@@ -54,6 +55,8 @@ pub(super) struct Candidate {
 #[derive(Debug)]
 pub(super) enum Verdict {
     Done,
+    /// The run has failed, and is not repeated. The instance that has tried it has reported that.
+    Failed,
     Begin,
     /// A try may have succeeded during an outage, and its record may still be on its way.
     BeginAfterWait,
@@ -78,6 +81,9 @@ pub(super) fn decide(
         // The run has succeeded.
         _ if has_record => return Verdict::Done,
         Some(Outcome::Succeeded) => return Verdict::Done,
+        Some(Outcome::Failed) if !policy.repeats_failed_runs && !policy.is_by_hand => {
+            return Verdict::Failed;
+        }
         // It is older than a run that has begun.
         _ if is_overtaken && !policy.is_by_hand => false,
         // It may have succeeded so long ago that its record has expired.
@@ -99,7 +105,7 @@ pub(super) fn decide(
     match (may_begin, run.has_seen_outage) {
         (false, _) => Verdict::Refuse(Failure::Missed),
         (true, false) => Verdict::Begin,
-        // The outage may hide the success of an instance that writes no note.
+        // The store may have lost the note in the outage, while the record of a success is still on its way.
         (true, true) => Verdict::BeginAfterWait,
     }
 }

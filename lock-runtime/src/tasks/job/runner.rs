@@ -1,20 +1,18 @@
 //! [`Runner`]: the loop of a job. It carries out the steps of the [`Plan`], and reports what has happened.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::future::pending;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::pin;
-use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
-use contract::Key;
-use contract::internal::{KeyExt as _, StoreErrorExt as _, lock};
+use contract::internal::KeyExt as _;
 use tokio::time::timeout;
 
 use super::attempt::Try;
 use super::note::Note;
 use super::plan::{Attempt, Ending, Plan, PlanStep};
+use super::registration::Registration;
 use super::rules::Verdict;
 use super::times::{Times, unix_seconds};
 use super::{Job, Run};
@@ -66,10 +64,19 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
         let clock = WallClock::new();
         let now = clock.steady();
         let latest = unless_stopping(&job.locks, times.take(now, now)).await?.pop();
-        let plan = Plan::new(job.catch_up, job.once / 2, latest, times.upcoming());
+        let plan = Plan::new(
+            job.catch_up,
+            job.once / 2,
+            job.repeats_failed_runs,
+            latest,
+            times.upcoming(),
+        );
         let key = job.locks.prefixed(job.key.clone());
+        let schedule = match times.upcoming() {
+            Some(_) => Some(unless_stopping(&job.locks, Registration::new(job, &key)).await??),
+            None => None,
+        };
         let meter = job.locks.meter().job(job.template, &key);
-        let schedule = times.upcoming().map(|_| Registration::new(job.locks.id(), &key));
         let mut runner = Self { job, clock, times, plan, meter, schedule };
         match job.try_out().await {
             Ok(true) => {}
@@ -165,6 +172,7 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
                 }
             }
             Ending::FoundDone => self.export_success(due),
+            Ending::FoundFailed => {}
             Ending::Failed(failure) => {
                 self.meter.count(RunOutcome::Failed);
                 self.report(due, &failure);
@@ -200,14 +208,8 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
 
     async fn read_store(&mut self, now: SystemTime) -> Result<Option<SystemTime>, LockError> {
         let Job { locks, key, .. } = self.job;
-        let note = match Note::read(locks, key).await {
-            Ok(note) => note,
-            // The user may lack the permission for values. The first run logs that.
-            Err(error) if error.is_refused() => None,
-            Err(error) => {
-                return Err(locks.unavailable(Some(key.clone()), error::Step::Record, error));
-            }
-        };
+        let failed = |error| locks.unavailable(Some(key.clone()), error::Step::Record, error);
+        let note = Note::read(locks, key).await.map_err(failed)?;
         let due = self.plan.see_note(note, now);
         let has_record = match due {
             Some(due) => locks.record(self.job.key_of(due)).await?.is_some(),
@@ -315,33 +317,6 @@ impl<I: Iterator<Item = SystemTime>> Drop for Runner<'_, I> {
     fn drop(&mut self) {
         for due in self.plan.stop() {
             self.report_missed(Some(due));
-        }
-    }
-}
-
-/// Counts a job under its manager and its key until it is dropped, to notice a second job with the same key.
-struct Registration((usize, Key));
-
-static JOBS: Mutex<BTreeMap<(usize, Key), usize>> = Mutex::new(BTreeMap::new());
-
-impl Registration {
-    fn new(manager: usize, key: &Key) -> Self {
-        let registration = Self((manager, key.clone()));
-        let count =
-            *lock(&JOBS).entry((manager, key.clone())).and_modify(|count| *count += 1).or_insert(1);
-        // Only a warning, because a test may let two jobs of one manager stand for two instances.
-        if count > 1 {
-            tracing::warn!(key = %key.logged(), "two jobs have the same key, so each run goes to only one of them");
-        }
-        registration
-    }
-}
-
-impl Drop for Registration {
-    fn drop(&mut self) {
-        let mut jobs = lock(&JOBS);
-        if let Some(count @ 2..) = jobs.remove(&self.0) {
-            jobs.insert(self.0.clone(), count - 1);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Jobs on a paused clock, with a wall clock that the test sets.
 
+mod defaults;
 mod reports;
 mod rules;
 
@@ -65,12 +66,20 @@ impl Service {
         Self::default()
     }
 
-    /// Returns the job of a new instance.
+    /// Returns the job of a new instance. It repeats failed runs, because that takes the most rules.
     fn job(&self) -> Job {
         self.job_of(&self.store.manager())
     }
 
     fn job_of(&self, locks: &LockManager) -> Job {
+        self.default_job_of(locks).repeat_failed_runs()
+    }
+
+    fn default_job(&self) -> Job {
+        self.default_job_of(&self.store.manager())
+    }
+
+    fn default_job_of(&self, locks: &LockManager) -> Job {
         let failures = Arc::clone(&self.failures);
         locks.job("sync").on_failure(move |due, failure| {
             failures.lock().unwrap().push((unix_seconds(due) - START, failure.to_string()));

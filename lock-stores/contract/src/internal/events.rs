@@ -13,8 +13,8 @@ pub const PARTLY_FORBIDDEN: &str = "partly forbidden";
 pub const POLLING_FOR_NOW: &str = "polling for now";
 /// A warning about an error that the caller gets too.
 pub const RETURNED: &str = "returned";
-/// A debug event: the server has not revealed whether it evicts keys.
-pub const EVICTION_UNKNOWN: &str = "eviction unknown";
+/// A debug event: the server has neither an append-only file nor a replica, so it is not fit for `once`.
+pub const NO_PERSISTENCE: &str = "no persistence";
 /// A debug event: a crash of the server would lose its latest locks and records.
 pub const NO_APPEND_ONLY_FILE: &str = "no append-only file";
 /// A debug event: the server has replicas that a grant does not wait for.

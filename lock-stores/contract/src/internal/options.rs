@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::choices::Choices;
 use super::events;
 use crate::error::{StoreError, StoreErrorExt as _};
 use crate::store::BoxFuture;
@@ -29,14 +30,9 @@ pub struct Options {
     pub certificates: Certificates,
     /// PostgreSQL: the URL of the connection that receives notifications, if it is not that of the store.
     pub notifications: Option<String>,
-    /// Redis: how many replicas have to acknowledge a grant or a renewal; `None` if the application has not said.
-    pub replicas: Option<u32>,
-    /// Redis: whether a server may keep locks although it may evict them.
-    pub allows_eviction: bool,
+    pub choices: Choices,
     /// Redis: every fence number is greater than this.
     pub fence_floor: u64,
-    /// Whether the application has chosen a key prefix, even an empty one. The prefix itself is added above the store.
-    pub has_key_prefix: bool,
 }
 
 impl Options {
@@ -54,7 +50,7 @@ impl Options {
     pub fn warn_about_ignored(&self, store: &str) {
         let with_login = ["redis", "postgres", "etcd", "etcds", "zookeeper"];
         let options: [(&str, bool, &[&str]); 5] = [
-            ("replicas", self.replicas > Some(0), &["redis"]),
+            ("replicas", self.choices.replicas > Some(0), &["redis"]),
             ("fence_floor", self.fence_floor > 0, &["redis"]),
             ("notifications", self.notifications.is_some(), &["postgres"]),
             ("certificates", !self.certificates.is_empty(), &["redis", "postgres", "etcds"]),
@@ -73,17 +69,18 @@ impl Options {
     /// The empty prefix is named first. A running service that took another one would have two holders during its
     /// deployment, and would no longer find its records.
     pub fn require_choices(&self, why_prefix: &str, has_failover: bool) -> Result<(), String> {
-        let prefix = (!self.has_key_prefix).then(|| {
+        let prefix = self.choices.key_prefix.is_none().then(|| {
             format!(
                 "choose a key prefix, because {why_prefix}: if this service has run without one, write \
                  `.key_prefix(\"\")`, which keeps its locks and records; in a new service, write one such as \
-                 `.key_prefix(\"lock:\")`"
+                 `.key_prefix(\"lock:\")`; in the URL, these are `?key_prefix=` and `?key_prefix=lock:`"
             )
         });
-        let replicas = (has_failover && self.replicas.is_none()).then(|| {
+        let replicas = (has_failover && self.choices.replicas.is_none()).then(|| {
             "choose how many replicas have to confirm a lock: with the number of replicas that each master has, as in \
              `.replicas(1)`, a failover keeps the locks, but none is granted while a replica is down; with \
-             `.replicas(0)`, locks stay available, but a failover can grant one twice"
+             `.replicas(0)`, locks stay available, but a failover can grant one twice; in the URL, write \
+             `?replicas=1` or `?replicas=0`"
                 .to_owned()
         });
         let missing: Vec<String> = prefix.into_iter().chain(replicas).collect();
@@ -93,7 +90,7 @@ impl Options {
     /// Fails if replicas are required of a store that has none. A warning would not do: the application believes
     /// that its locks survive a failover.
     pub fn refuse_replicas(&self, store: &str) -> Result<(), String> {
-        if self.replicas > Some(0) {
+        if self.choices.replicas > Some(0) {
             return Err(format!("`replicas` cannot be used with {store}, which has none"));
         }
         Ok(())
@@ -106,8 +103,7 @@ impl fmt::Debug for Options {
         f.debug_struct("Options")
             .field("timeout", &self.timeout)
             .field("connect_timeout", &self.connect_timeout)
-            .field("replicas", &self.replicas)
-            .field("allows_eviction", &self.allows_eviction)
+            .field("choices", &self.choices)
             .field("fence_floor", &self.fence_floor)
             .finish_non_exhaustive()
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::send_report::SendReport;
 use crate::error::StoreError;
+use crate::key::Key;
 use crate::store::BoxFuture;
 use crate::token::Token;
 
@@ -24,6 +25,11 @@ pub trait StoreInternals: Sync {
     /// In the other stores, the release would cost a request and find nothing.
     fn keeps_part_of_lost_lock(&self) -> bool {
         false
+    }
+
+    /// Fails if a crash would lose the record of this key, and the application has not accepted that.
+    fn check_persistence<'a>(&'a self, _key: &'a Key) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(ready(Ok(())))
     }
 
     /// Closes the connections on the application's runtimes, when the manager's thread has ended after a shutdown.

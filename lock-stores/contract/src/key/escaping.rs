@@ -6,13 +6,14 @@
 
 use std::fmt::{self, Write as _};
 
-use super::{InvalidValue, Key, MAX_VALUE, Origin, Problem};
+use super::privacy::shown_end;
+use super::{Flaw, Key, MAX_VALUE, Problem};
 
 /// Room for most keys, such as one with three UUIDs, so that building one allocates only once.
 const USUAL_KEY: usize = 160;
 
-/// What JSON, Rust, Python and JavaScript print for a value that is missing.
-const NO_VALUE: [&str; 3] = ["null", "None", "undefined"];
+/// What JSON, Rust, Python and JavaScript print for a value that is missing or empty.
+const NO_VALUE: [&str; 5] = ["null", "None", "undefined", r#""""#, r#"Some("")"#];
 
 /// Builds a key from the text and the values of a template, one part after the other.
 ///
@@ -20,8 +21,10 @@ const NO_VALUE: [&str; 3] = ["null", "None", "undefined"];
 #[derive(Debug, Default)]
 pub struct KeyParts {
     key: String,
-    invalid: Option<InvalidValue>,
-    origin: Origin,
+    /// The [masked form](super::privacy) of the first `masked_until` bytes of the key. Empty until a value is masked.
+    masked: String,
+    masked_until: usize,
+    flaw: Option<Flaw>,
 }
 
 impl KeyParts {
@@ -52,31 +55,47 @@ impl KeyParts {
 
     fn add(mut self, name: &str, value: fmt::Arguments<'_>, push: fn(&mut String, &str)) -> Self {
         let start = self.key.len();
-        let mut writer = Value { key: &mut self.key, bytes: 0, push };
+        let mut writer = Value { key: &mut self.key, bytes: 0, chars: 0, push };
         let written = writer.write_fmt(value);
-        let length = writer.bytes;
-        // Each value overwrites this, so only the last counts. An earlier one, such as a tenant, may well be optional.
-        let is_missing = NO_VALUE.contains(&&self.key[start..]);
-        self.origin = if is_missing { Origin::NoValue } else { Origin::Other };
+        let Value { bytes, chars, .. } = writer;
         let problem = match written {
-            _ if length > MAX_VALUE => Problem::TooLong,
+            _ if bytes > MAX_VALUE => Problem::TooLong,
             Err(_) => Problem::Unformatted,
             // An empty value is usually a missing id, and all such calls would share one lock.
             Ok(()) if self.key.len() == start => Problem::Empty,
-            Ok(()) => return self,
+            Ok(()) => return self.examine_value(start, chars),
         };
         // Errors quote the key: a rejected value appears there as its placeholder.
         self.key.truncate(start);
         let _ = write!(self.key, "<{name}>");
-        let at = u16::try_from(start).unwrap_or(u16::MAX);
-        self.invalid.get_or_insert(InvalidValue { at, problem });
+        if !matches!(self.flaw, Some(Flaw::InvalidValue { .. })) {
+            let at = u16::try_from(start).unwrap_or(u16::MAX);
+            self.flaw = Some(Flaw::InvalidValue { at, problem });
+        }
+        self
+    }
+
+    /// Notes whether the value from the byte `start` on is missing, and masks it.
+    fn examine_value(mut self, start: usize, chars: usize) -> Self {
+        let value = &self.key[start..];
+        if let Some(end) = shown_end(value, chars) {
+            if NO_VALUE.contains(&value) {
+                self.flaw.get_or_insert(Flaw::NoValue);
+            }
+            self.masked.reserve(USUAL_KEY.saturating_sub(self.masked.len()));
+            self.masked.extend([&self.key[self.masked_until..start], "…", end]);
+            self.masked_until = self.key.len();
+        }
         self
     }
 
     /// The key. If a value was invalid, each use of it is an error.
     #[must_use]
-    pub fn build(self) -> Key {
-        Key { invalid: self.invalid, origin: self.origin, ..Key::from(self.key) }
+    pub fn build(mut self) -> Key {
+        if !self.masked.is_empty() {
+            self.masked.push_str(&self.key[self.masked_until..]);
+        }
+        Key { flaw: self.flaw, ..Key::with_masked_form(self.key, &self.masked) }
     }
 }
 
@@ -102,6 +121,7 @@ pub fn escape(key: &mut String, c: char) {
 struct Value<'a> {
     key: &'a mut String,
     bytes: usize,
+    chars: usize,
     push: fn(&mut String, &str),
 }
 
@@ -111,6 +131,7 @@ impl fmt::Write for Value<'_> {
         if self.bytes > MAX_VALUE {
             return Err(fmt::Error);
         }
+        self.chars += text.chars().count();
         (self.push)(self.key, text);
         Ok(())
     }
@@ -140,6 +161,30 @@ mod tests {
         assert_eq!(pair("eu:1", "7"), "eu%3A1:7");
         assert_eq!(pair("eu", "1:7"), "eu:1%3A7");
         assert_eq!(pair("{a}", "%3A\n\u{85}"), "%7Ba%7D:%253A%0A%C2%85");
+    }
+
+    #[test]
+    fn masks_each_value_but_a_short_number() {
+        for (value, shown) in [
+            ("123456789", "123456789"),
+            ("-7", "-7"),
+            ("1234567890", "…"),
+            ("ada@example.com", "…"),
+            ("::::::", "…"),
+            ("grace@example.org", "….org"),
+            ("ääääääääääääääöü", "…ääöü"),
+        ] {
+            let parts = KeyParts::new().text("a:").value("x", format_args!("{value}")).text(":b:");
+            let key = parts.value("y", format_args!("y")).text(":c").build();
+            let whole = Key::from(key.as_str());
+            assert_eq!(key, whole);
+            assert_eq!(whole.logged().to_string(), key.to_string());
+            let key = key.with_prefix("app:");
+            assert_eq!(format!("{key:?}"), format!("\"app:a:{shown}:b:…:c\""));
+            let longer = key.with_suffix(":60");
+            assert_eq!(longer.logged().to_string(), format!("app:a:{shown}:b:…:c:60"));
+            assert_eq!(longer.as_str(), format!("app:{whole}:60"));
+        }
     }
 
     #[test]

@@ -79,7 +79,9 @@ impl UrlOptions {
         if parts.query.split('&').any(|option| known.contains(&option)) {
             return Err("an option has no `=`".to_owned());
         }
-        for (name, value) in parts.options(&known, "the options are those of libpq")? {
+        for (name, value) in
+            parts.options(&known, "the options are `key_prefix` and those of libpq")?
+        {
             options.push(match (name, &*value) {
                 ("ssl", "true") | ("requiressl", "1") => ("sslmode", "require".to_owned()),
                 ("requiressl", "0") => ("sslmode", "prefer".to_owned()),

@@ -4,7 +4,7 @@
 //! still renew and release the locks that it has.
 //!
 //! Users with few permissions and proxies refuse some of these commands, and work well nevertheless. So a check that
-//! cannot be made is skipped.
+//! cannot be made is skipped, except that of eviction: a server that evicts gives no other sign of it.
 
 use std::sync::atomic::Ordering;
 
@@ -110,14 +110,15 @@ async fn approve(connection: &Connection, store: &str, role: Role) -> Result<(),
         Err(error) if role == Role::ClusterNode && !error.is_refused() => Ok(()),
         script => script.map(drop),
     };
-    // Without permission for `INFO`, its checks are skipped.
+    // Without permission for `INFO`, all of its fields count as missing.
     let info = info.unwrap_or(Value::Nil);
     // First, because a wrong role also fails the script, and these errors explain it better.
     check_role(&info, role)?;
     check(in_full).and(check(by_hash))?;
-    check_eviction(&info, connection, store)?;
+    check_eviction(&info, connection)?;
     check_commands(&refused, store, role)?;
     log_risks(&info, connection, store, role);
+    connection.state().approval.is_volatile.store(is_volatile(&info), Ordering::Relaxed);
     connection.state().approval.is_given.store(true, Ordering::Relaxed);
     Ok(())
 }
@@ -138,19 +139,46 @@ fn check_role(info: &Value, role: Role) -> Result<(), StoreError> {
 }
 
 /// Fails if the server deletes keys when it is full. Locks and records expire, so every such policy applies to them.
-fn check_eviction(info: &Value, connection: &Connection, store: &str) -> Result<(), StoreError> {
-    let Some(policy) = info_field(info, "maxmemory_policy") else {
-        tracing::debug!(name: events::EVICTION_UNKNOWN, store, "whether the server may evict locks is unknown");
-        return Ok(());
+fn check_eviction(info: &Value, connection: &Connection) -> Result<(), StoreError> {
+    let problem = match info_field(info, "maxmemory_policy") {
+        _ if connection.state().config.allows_eviction => return Ok(()),
+        None => "the server does not show whether it evicts locks and records, which would repeat finished work; \
+                 grant `+info` to this user"
+            .to_owned(),
+        Some(policy) if policy == "noeviction" || info_field(info, "maxmemory") == Some("0") => {
+            return Ok(());
+        }
+        Some(policy) => format!(
+            "with `maxmemory-policy {policy}`, the server may evict locks and records, which would repeat finished \
+             work; set `maxmemory-policy noeviction`"
+        ),
     };
-    let may_evict = policy != "noeviction" && info_field(info, "maxmemory") != Some("0");
-    if !may_evict || connection.state().config.allows_eviction {
+    let what = format!(
+        "{problem}, or accept that risk with `.allow_eviction(true)`, or with `?allow_eviction=true` in the URL"
+    );
+    Err(StoreError::refused(what).with_cause(Unfit))
+}
+
+/// Whether the server has its latest data only in its own memory.
+fn is_volatile(info: &Value) -> bool {
+    // Not `connected_slaves`, which is 0 for a while after each failover. A promoted replica keeps its backlog.
+    ["aof_enabled", "repl_backlog_active"].iter().all(|name| info_field(info, name) == Some("0"))
+}
+
+/// Fails if a crash of the server would lose the records of `once`, unless the application accepts that.
+pub(crate) async fn check_persistence(connection: &Connection) -> Result<(), StoreError> {
+    let was_volatile = &connection.state().approval.is_volatile;
+    if connection.state().config.allows_no_persistence || !was_volatile.load(Ordering::Relaxed) {
         return Ok(());
     }
-    let what = format!(
-        "with `maxmemory-policy {policy}`, the server may evict locks and records; \
-         set `maxmemory-policy noeviction`, or accept that risk with `.allow_eviction(true)`"
-    );
+    // Asked again, because an operator may have mended the server, or its replica may have started after the application.
+    if !is_volatile(&connection.call(&redis::cmd("INFO")).await?) {
+        was_volatile.store(false, Ordering::Relaxed);
+        return Ok(());
+    }
+    let what = "the server has neither an append-only file nor a replica, so after a crash, `once` would repeat \
+                finished work; set `appendonly yes`, or accept that risk with `.allow_no_persistence(true)`, or with \
+                `?allow_no_persistence=true` in the URL";
     Err(StoreError::refused(what).with_cause(Unfit))
 }
 
@@ -161,6 +189,9 @@ fn log_risks(info: &Value, connection: &Connection, store: &str, role: Role) {
     }
     if info_field(info, "aof_enabled") == Some("0") {
         tracing::debug!(name: events::NO_APPEND_ONLY_FILE, store, "the server has no append-only file");
+    }
+    if is_volatile(info) {
+        tracing::debug!(name: events::NO_PERSISTENCE, store, "the server has no replica either");
     }
     let replicas = info_field(info, "connected_slaves").and_then(|count| count.parse().ok());
     if replicas > Some(connection.replication().replicas) {

@@ -18,6 +18,8 @@ pub(crate) struct Config {
     pub(crate) replication: Replication,
     /// Whether the application accepts servers that may evict locks.
     pub(crate) allows_eviction: bool,
+    /// Whether the application accepts servers that lose the records of `once` in a crash.
+    pub(crate) allows_no_persistence: bool,
     pub(crate) approvals: Approvals,
     /// Whether the URL is that of a cluster, so that requests follow redirections.
     pub(crate) is_cluster: bool,
@@ -78,6 +80,8 @@ impl Approvals {
 #[derive(Debug, Default)]
 pub(super) struct Approval {
     pub(super) is_given: AtomicBool,
+    /// Whether the server had neither an append-only file nor a replica when it was last asked.
+    pub(super) is_volatile: AtomicBool,
     /// Lets the calls that arrive meanwhile share one run of the checks.
     pub(super) checking: SingleFlight<()>,
 }

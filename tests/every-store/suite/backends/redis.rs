@@ -16,7 +16,7 @@ const LOCKING: &str = "~order:* ~{order:*}:queue ~{order:*}:waiting ~lock-runtim
     +pubsub|numsub +subscribe +ping";
 const LISTING: &str = "+scan +getrange";
 const IN_A_CLUSTER: &str = "+cluster|slots +cluster|info +asking";
-const WITH_REDLOCK: &str = "+info +config|get +unsubscribe";
+const WITH_REDLOCK: &str = "+config|get +unsubscribe";
 const AT_SENTINELS: &str =
     "+sentinel|get-master-addr-by-name +sentinel|master +subscribe +ping &+switch-master";
 

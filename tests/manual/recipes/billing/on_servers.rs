@@ -27,8 +27,13 @@ async fn until_billed(shop: &Shop, count: usize) {
 async fn bills_each_customer_once_over_two_runs() {
     let (redis, postgres) = join!(Server::start(), Postgres::start());
     for url in [redis.url(), postgres.url()] {
-        let locks =
-            LockManager::builder().key_prefix("").timeout(LIMIT).connect(url).await.unwrap();
+        let locks = LockManager::builder()
+            .key_prefix("")
+            .allow_no_persistence(true)
+            .timeout(LIMIT)
+            .connect(url)
+            .await
+            .unwrap();
         let (shop, due) = (Shop::default(), soon());
 
         let failing = Shop { fails: Some(3), ..shop.clone() };
@@ -44,7 +49,13 @@ async fn bills_each_customer_once_over_two_runs() {
 async fn begins_no_invoice_during_a_shutdown() {
     let run = async |url: String| {
         let connect = async || {
-            LockManager::builder().key_prefix("").timeout(LIMIT).connect(&*url).await.unwrap()
+            LockManager::builder()
+                .key_prefix("")
+                .allow_no_persistence(true)
+                .timeout(LIMIT)
+                .connect(&*url)
+                .await
+                .unwrap()
         };
         let (locks, shop, due) = (connect().await, Shop::slow(), soon());
         shop.start(&locks, due);
@@ -69,7 +80,15 @@ async fn nightly_bills_all_after_a_kill() {
     if let (Ok(url), Ok(due)) = (env::var("BILLING_URL"), env::var("BILLING_DUE")) {
         let shop = Shop { hangs: Some(15), ..Shop::slow() };
         let due = UNIX_EPOCH + Duration::from_secs(due.parse().unwrap());
-        shop.start(&LockManager::builder().key_prefix("").connect(url).await.unwrap(), due);
+        shop.start(
+            &LockManager::builder()
+                .key_prefix("")
+                .allow_no_persistence(true)
+                .connect(url)
+                .await
+                .unwrap(),
+            due,
+        );
         return pending().await;
     }
     let run = async |url: String| {
@@ -77,7 +96,15 @@ async fn nightly_bills_all_after_a_kill() {
         let seconds = due.duration_since(UNIX_EPOCH).unwrap().as_secs().to_string();
         let first = Child::this_test(&[("BILLING_URL", &url), ("BILLING_DUE", &seconds)]);
         first.line_matching("billing customer 15.", LIMIT).await;
-        shop.start(&LockManager::builder().key_prefix("").connect(url).await.unwrap(), due);
+        shop.start(
+            &LockManager::builder()
+                .key_prefix("")
+                .allow_no_persistence(true)
+                .connect(url)
+                .await
+                .unwrap(),
+            due,
+        );
 
         first.kill();
 
@@ -96,7 +123,15 @@ async fn nightly_bills_all_after_an_outage() {
             join!(Server::builder().durable().start(), Postgres::start());
         let (shops, due) = ([Shop::slow(), Shop::slow()], soon());
         for (shop, url) in shops.iter().zip([redis.url(), postgres.url()]) {
-            shop.start(&LockManager::builder().key_prefix("").connect(url).await.unwrap(), due);
+            shop.start(
+                &LockManager::builder()
+                    .key_prefix("")
+                    .allow_no_persistence(true)
+                    .connect(url)
+                    .await
+                    .unwrap(),
+                due,
+            );
         }
         join!(until_billed(&shops[0], 3), until_billed(&shops[1], 3));
 

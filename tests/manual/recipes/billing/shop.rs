@@ -66,7 +66,7 @@ impl Shop {
     /// Starts an instance whose job is due at this time, and again a month later.
     pub(super) fn start(&self, locks: &LockManager, due: SystemTime) -> JoinHandle<()> {
         let (shop, seen) = (self.clone(), Arc::clone(&self.seen));
-        let job = locks.job("billing").on_failure(move |_, failure| {
+        let job = locks.job("billing").repeat_failed_runs().on_failure(move |_, failure| {
             seen.lock().unwrap().failures.push(failure.to_string());
         });
         let times = [due, due + SECOND * 86_400 * 31];

@@ -171,7 +171,8 @@ struct Options(BTreeMap<&'static str, String>);
 impl Options {
     fn parse(kind: UrlKind, parts: &UrlParts<'_>) -> Result<Self, String> {
         let help = format!(
-            "a URL can set `{}`; `LockManager::builder()` sets the rest, such as the timeout",
+            "a URL can set `{}`, `key_prefix`, `replicas`, `allow_eviction` and `allow_no_persistence`; \
+             `LockManager::builder()` sets the rest, such as the timeout",
             kind.options().join("`, `")
         );
         let mut options = BTreeMap::new();

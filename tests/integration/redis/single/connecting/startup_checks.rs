@@ -24,11 +24,14 @@ async fn refuses_a_server_that_may_evict_locks() {
 }
 
 #[tokio::test]
-async fn connects_without_permission_for_info() {
+async fn refuses_a_server_that_hides_its_policy() {
     let (server, _, mut redis) = setup().await;
     run(&mut redis, "CONFIG SET maxmemory 100mb maxmemory-policy allkeys-lru").await;
     run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all -info").await;
-    unprefixed().connect(server.url_as("app", "pass")).await.unwrap();
+    let error = unprefixed().connect(server.url_as("app", "pass")).await.unwrap_err();
+    assert!(matches!(error, lock_runtime::LockError::NotConfigured { .. }), "{error}");
+    assert!(error.to_string().contains("repeat finished work; grant `+info`"), "{error}");
+    unprefixed().allow_eviction(true).connect(server.url_as("app", "pass")).await.unwrap();
 }
 
 #[tokio::test]
