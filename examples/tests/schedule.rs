@@ -201,7 +201,13 @@ async fn run_as_instance() -> bool {
     let job = async |job| {
         let work = async |run: Run| work(job, DateTime::<Utc>::from(run.due()).timestamp()).await;
         let catch_up = Duration::from_secs(due.map_or(0, |_| 3_600));
-        locks.job(job).catch_up(catch_up).at(schedule(job), work).await.unwrap();
+        locks
+            .job(job)
+            .repeat_failed_runs()
+            .catch_up(catch_up)
+            .at(schedule(job), work)
+            .await
+            .unwrap();
     };
     tokio::join!(job(JOBS[0]), job(JOBS[1]));
     true

@@ -70,7 +70,12 @@ pub(super) async fn server() -> &'static Server {
         .get_or_init(async || {
             spans::install_journal();
             let server = Server::start().await;
-            let locks = LockManager::builder().key_prefix("").connect(server.url()).await.unwrap();
+            let locks = LockManager::builder()
+                .key_prefix("")
+                .allow_no_persistence(true)
+                .connect(server.url())
+                .await
+                .unwrap();
             // The server knows the scripts afterwards.
             locks.lock("warm").await.unwrap().release().await.unwrap();
             locks.install();

@@ -138,7 +138,7 @@ const CRON: &str = "cron";
 async fn constant() -> Result<(), AppError> {
     work(1).await.map(drop)
 }
-#[redis_lock(key = format!("expr:{id}:<id>"), ttl = "5s")]
+#[redis_lock(key = format!("expr:{id}:<b>"), ttl = "5s")]
 async fn expression(id: String) -> Result<String, AppError> {
     Ok(id)
 }
@@ -147,7 +147,7 @@ async fn expression(id: String) -> Result<String, AppError> {
 async fn accepts_constant_keys_and_expressions() {
     locking("global", no_placeholder()).await.unwrap();
     locking("cron", constant()).await.unwrap();
-    assert_eq!(locking("expr:7:<id>", expression("7".to_owned())).await.unwrap(), "7");
+    assert_eq!(locking("expr:7:<b>", expression("7".to_owned())).await.unwrap(), "7");
 }
 
 #[tokio::test]

@@ -136,7 +136,7 @@ async fn begins_run(locks: &LockManager, due: u64, catch_up: Duration) -> bool {
         has_run = true;
         Ok::<_, String>(())
     };
-    let job = locks.job(JOB).catch_up(catch_up);
+    let job = locks.job(JOB).repeat_failed_runs().catch_up(catch_up);
     job.at([UNIX_EPOCH + Duration::from_secs(due)], work).await.unwrap();
     has_run
 }

@@ -13,7 +13,12 @@ async fn server() -> &'static Server {
     SERVER
         .get_or_init(|| async {
             let server = Server::start().await;
-            let locks = LockManager::builder().key_prefix("").connect(server.url()).await.unwrap();
+            let locks = LockManager::builder()
+                .key_prefix("")
+                .allow_no_persistence(true)
+                .connect(server.url())
+                .await
+                .unwrap();
             locks.lock("warm").await.unwrap().release().await.unwrap();
             locks.install();
             server

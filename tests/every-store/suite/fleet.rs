@@ -104,7 +104,7 @@ pub async fn limits_the_tries_of_a_run_over_deployments(store: &dyn Store) {
         let tries = Arc::new(AtomicU32::new(0));
         let run = |job: Job| {
             let tries = Arc::clone(&tries);
-            spawn(job.at([due], async move |_| {
+            spawn(job.repeat_failed_runs().at([due], async move |_| {
                 tries.fetch_add(1, Ordering::Relaxed);
                 result
             }))
@@ -168,7 +168,12 @@ pub async fn reports_the_times_behind_a_run_that_hangs(store: &dyn Store) {
 
 /// An outage takes the standby out of the queue. The run fails after the outage, and the standby repeats it.
 pub async fn stands_by_again_after_an_outage(store: &dyn Store) {
-    let successes = run_through_an_outage(store, "standby-job", |job| job.ttl(LIMIT * 2), false);
+    let successes = run_through_an_outage(
+        store,
+        "standby-job",
+        |job| job.ttl(LIMIT * 2).repeat_failed_runs(),
+        false,
+    );
     assert_eq!(successes.await, 1);
 }
 

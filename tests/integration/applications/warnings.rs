@@ -121,7 +121,7 @@ async fn warns_of_what_a_dropped_caller_leaves_undone() {
     assert_eq!(hang_up(&locks, pay(4)).await, [""; 0], "one in a minute for each template");
     let [warning] = hang_up(&locks, book(false)).await.try_into().unwrap();
     assert!(
-        warning.contains("has failed after its caller") && warning.contains("book:false"),
+        warning.contains("has failed after its caller") && warning.contains("book:…"),
         "{warning}"
     );
 }

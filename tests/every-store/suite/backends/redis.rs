@@ -9,11 +9,11 @@ use super::as_app;
 use crate::relay::NO_FAILOVER;
 use crate::{Backend, Restrict};
 
-// The permissions that the last release documents. They have to suffice, so nothing is added here.
+// The permissions that the last release documents, with the `+info` of the changelog. They have to suffice.
 const LOCKING: &str = "~order:* ~{order:*}:queue ~{order:*}:waiting ~lock-runtime:fence:* \
     &lock-runtime:* +eval +evalsha +get +set +append +del +pexpire +pttl +exists +type +time +incr \
     +decr +zpopmin +zadd +zrem +zcard +zscore +zrank +zrange +hget +hmget +hset +hdel +publish \
-    +pubsub|numsub +subscribe +ping";
+    +pubsub|numsub +subscribe +ping +info";
 const LISTING: &str = "+scan +getrange";
 const IN_A_CLUSTER: &str = "+cluster|slots +cluster|info +asking";
 const WITH_REDLOCK: &str = "+config|get +unsubscribe";
