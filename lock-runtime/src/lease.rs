@@ -10,7 +10,6 @@
 //! | [`renewal`] | when a lease is renewed and when it is lost, as a state machine without clock or I/O. Start reading here. |
 //! | [`granted`] | one lease: that state behind a mutex, shared by the guard, its views and the watchdog |
 //! | [`watchdog`], [`schedule`] | the manager's thread, and its list of which lease is due when |
-//! | [`routine`] | chooses the leases that the thread renews each second, long before they are due |
 //! | [`backlog`], [`release`] | releases that no caller waits for, on the same thread |
 //! | [`reentry`] | lists the locks around a call, which must not wait for one of them |
 //! | [`keeper`] | keeps those locks for a body that outlives its caller |
@@ -23,7 +22,6 @@ pub(crate) mod keeper;
 pub(crate) mod reentry;
 pub(crate) mod release;
 pub(crate) mod renewal;
-mod routine;
 mod schedule;
 pub(crate) mod spec;
 pub(crate) mod terms;

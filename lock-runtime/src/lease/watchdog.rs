@@ -6,39 +6,33 @@
 //!
 //! There is no task or timer for each lease, because most locks are released long before their first renewal. A lease
 //! is one entry in the [`Schedule`], and the thread sleeps until the first entry is due. Taking a lock wakes the thread
-//! only if it would otherwise sleep too long. While locks are held, one more timer [ticks](tick) each second, for the
-//! routine renewals and the probes.
+//! only if it would otherwise sleep too long. While locks are held, one more timer ticks each second, for the
+//! [`routine`] renewals and the probes.
 //!
-//! From top to bottom: [`Watchdog`] is the handle that callers use, [`Worker`] is what they share with the thread and
-//! does the renewals, and [`start_thread`] and [`run`] are the thread itself.
+//! [`Watchdog`] is the handle that callers use. [`Worker`] is what they share with the [`thread`], and does the renewals.
 
+mod routine;
 #[cfg(test)]
 mod tests;
+mod thread;
 
 use std::collections::BTreeMap;
-use std::future::pending;
 use std::ops::ControlFlow;
-use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
-use std::{io, mem, process, thread};
+use std::{io, mem, process};
 
-use contract::internal::{
-    Clock, IS_MANAGER_THREAD, Jitter, OnDrop, StoreErrorExt as _, catch_panic, lock, log_panic,
-    patience, restart_after_panic,
-};
+use contract::internal::{Clock, StoreErrorExt as _, catch_panic, lock, patience};
 use contract::{Alarm, Batching, BoxFuture, Owned, Renewal, Renewed, Store, StoreError};
-use tokio::runtime;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::routine::Routine;
 use super::backlog::Backlog;
 use super::granted::GrantedLease;
 use super::release::ReleaseJob;
-use super::renewal::{Action, Event, ROUTINE_INTERVAL};
-use super::routine::{PAUSE, Routine, rest_between_ticks};
+use super::renewal::{Action, Event};
 use super::schedule::{Due, Schedule};
 use crate::error::LossCause;
 
@@ -56,7 +50,6 @@ impl Watchdog {
             agenda: Mutex::default(),
             wake: Notify::new(),
             resume_ticks: Notify::new(),
-            probe_is_due: Notify::new(),
             routine: Routine::default(),
             holders_stopped: CancellationToken::new(),
             backlog: Arc::new(Backlog::new()),
@@ -80,7 +73,7 @@ impl Watchdog {
 
     /// Starts the thread unless it is running.
     pub(crate) fn start(&self) -> io::Result<()> {
-        start_thread(&self.0)
+        thread::start(&self.0)
     }
 
     /// Renews a lease and watches its deadline until it is forgotten.
@@ -184,9 +177,8 @@ struct Worker {
     agenda: Mutex<Agenda>,
     /// Notified when the thread has to wake earlier than planned.
     wake: Notify,
-    /// Notified when a lease begins while [`tick`] is suspended.
+    /// Notified when a lease begins while [`routine::tick`] is suspended.
     resume_ticks: Notify,
-    probe_is_due: Notify,
     routine: Routine,
     holders_stopped: CancellationToken,
     backlog: Arc<Backlog>,
@@ -200,7 +192,7 @@ struct Agenda {
     /// Whether to renew all leases at once, because the store may have lost them.
     alarm: bool,
     schedule: Schedule,
-    /// Whether [`tick`] is suspended, because no lease needs it.
+    /// Whether [`routine::tick`] is suspended, because no lease needs it.
     is_idle: bool,
     /// Work that other tasks have handed to the thread.
     tasks: Vec<BoxFuture<'static, ()>>,
@@ -224,6 +216,15 @@ enum Reason {
     Due,
 }
 
+/// How a batch of renewals has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Replies {
+    /// Each request has succeeded or failed, and none is left on the server.
+    Complete,
+    /// A request has timed out after it was sent, so the server may still be working on it.
+    TimedOut,
+}
+
 impl Worker {
     fn is_inherited(&self) -> bool {
         // Each acquire and each release calls this. Reading the process id is a system call, which would take up to a
@@ -235,6 +236,15 @@ impl Worker {
 
     fn agenda(&self) -> MutexGuard<'_, Agenda> {
         lock(&self.agenda)
+    }
+
+    /// Returns what the store calls when leases may be lost.
+    fn alarm(self: &Arc<Self>) -> Alarm {
+        let worker = Arc::clone(self);
+        Arc::new(move || {
+            worker.agenda().alarm = true;
+            worker.wake.notify_one();
+        })
     }
 
     /// Returns how the store wants its renewals batched. A zero from a custom store counts as one, because it would
@@ -258,9 +268,8 @@ impl Worker {
         due
     }
 
-    /// Sends renewals, and applies the result of each as soon as it is known. Returns whether a request has
-    /// timed out after it was sent, so that the server may still be working on it.
-    async fn renew(self: Arc<Self>, leases: Vec<Arc<GrantedLease>>, reason: Reason) -> bool {
+    /// Sends renewals, and applies the result of each as soon as it is known.
+    async fn renew(self: Arc<Self>, leases: Vec<Arc<GrantedLease>>, reason: Reason) -> Replies {
         let renewals: Vec<Renewal> = leases.iter().map(|lease| lease.renewal()).collect();
         // Read before the request, because the lease counts from here.
         let sent = self.clock.now();
@@ -274,19 +283,7 @@ impl Worker {
         // After a panic, the leases have no result, and are renewed again as if the reply were lost.
         let renew = async { self.store.renew(&renewals, &report).await };
         catch_panic("renewal", patience::unlimited(renew)).await;
-        has_timed_out.into_inner()
-    }
-
-    /// Sends the routine renewals for one server. A lease that has ended or is being renewed by now is left out.
-    async fn renew_routinely(self: Arc<Self>, shard: u64, leases: Vec<Arc<GrantedLease>>) {
-        let _ended = OnDrop(|| self.routine.end(shard));
-        for batch in leases.chunks(self.batching().size) {
-            let mut batch = batch.to_vec();
-            batch.retain(|lease| lease.begin_routine());
-            if !batch.is_empty() && Arc::clone(&self).renew(batch, Reason::Routine).await {
-                return sleep(PAUSE).await;
-            }
-        }
+        if has_timed_out.into_inner() { Replies::TimedOut } else { Replies::Complete }
     }
 
     fn finish_renewal(&self, lease: &GrantedLease, reason: Reason, sent: Instant, result: Renewed) {
@@ -384,169 +381,5 @@ impl Worker {
             tokio::spawn(catch_panic("clean-up", task));
         }
         ControlFlow::Continue(next)
-    }
-}
-
-/// Starts the thread unless it is running. If a test has paused the clock, a task of its runtime takes
-/// the place of the thread, so that leases follow that clock.
-///
-/// # Errors
-///
-/// An error of the operating system that prevents the start of a thread.
-fn start_thread(worker: &Arc<Worker>) -> io::Result<()> {
-    if worker.running.load(Ordering::Acquire) {
-        return Ok(());
-    }
-    // Held until the thread runs, so that two first calls do not start two threads.
-    let agenda = worker.agenda();
-    if worker.running.load(Ordering::Acquire) {
-        return Ok(());
-    }
-    let watchdog = Arc::clone(worker);
-    if worker.clock == Clock::Timers
-        && let Ok(runtime) = runtime::Handle::try_current()
-    {
-        let running = Running::begin(watchdog);
-        // A runtime that is shutting down drops the task right here, so no mutex may be held.
-        drop(agenda);
-        runtime.spawn(async move {
-            let follow = async {
-                run_store(Arc::clone(&running.0)).await;
-                pending::<()>().await;
-            };
-            tokio::select! {
-                biased;
-                () = follow => {}
-                () = run(&running.0) => {}
-            }
-        });
-        return Ok(());
-    }
-    let (report, started) = mpsc::channel();
-    thread::Builder::new().name("lock-watchdog".into()).spawn(move || {
-        IS_MANAGER_THREAD.set(true);
-        match runtime::Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => {
-                let running = Running::begin(watchdog);
-                let _ = report.send(Ok(()));
-                runtime.spawn(run_store(Arc::clone(&running.0)));
-                runtime.spawn(probe(Arc::clone(&running.0)));
-                // A subscriber of log events, or a waker, may panic. All leases depend on this thread, so it starts its
-                // loop again. It does so without a backoff, because this loop also stops the holders of lost leases.
-                let watch = || runtime.block_on(run(&running.0));
-                while let Err(panic) = panic::catch_unwind(AssertUnwindSafe(watch)) {
-                    log_panic("watchdog", &*panic);
-                }
-                let store = Arc::clone(&running.0.store);
-                drop(running);
-                // The tasks of the store end first, or they would log the closed connections as a failure.
-                // `shutdown_background`, because dropping the runtime would wait for a DNS lookup that hangs.
-                runtime.shutdown_background();
-                store.internals().close_connections();
-            }
-            Err(error) => drop(report.send(Err(error))),
-        }
-    })?;
-    // Wait for the thread. If it cannot start, the call has to fail rather than hold a lock that is never renewed.
-    started.recv().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
-}
-
-/// Marks the watchdog as running until it is dropped. On a paused clock, the watchdog is a task that ends with its
-/// runtime, and the next call then starts another.
-struct Running(Arc<Worker>);
-
-impl Running {
-    fn begin(worker: Arc<Worker>) -> Self {
-        worker.running.store(true, Ordering::Release);
-        Self(worker)
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.running.store(false, Ordering::Release);
-        self.0.backlog.dismiss_callers();
-    }
-}
-
-/// What the store calls when leases may be lost.
-fn alarm(worker: &Arc<Worker>) -> Alarm {
-    let worker = Arc::clone(worker);
-    Arc::new(move || {
-        worker.agenda().alarm = true;
-        worker.wake.notify_one();
-    })
-}
-
-/// Runs the background work of the store, such as following sentinels.
-async fn run_store(worker: Arc<Worker>) {
-    restart_after_panic("store", || worker.store.start(alarm(&worker))).await;
-}
-
-/// Starts the routine renewals and a probe each second, while locks are held. An idle manager sends nothing, so that a
-/// serverless database can sleep.
-///
-/// This awaits neither of them. A probe waits for all servers, so one silent master would delay the renewals on the
-/// others.
-async fn tick(worker: &Arc<Worker>) {
-    loop {
-        // The random part keeps instances that have started together from ticking together.
-        sleep(Jitter::random().up_to(ROUTINE_INTERVAL)).await;
-        loop {
-            sleep(ROUTINE_INTERVAL).await;
-            let leases = {
-                let mut agenda = worker.agenda();
-                agenda.is_idle = agenda.schedule.next().is_none();
-                if agenda.is_idle {
-                    break;
-                }
-                agenda.schedule.leases()
-            };
-            let rest = rest_between_ticks(&leases, worker.clock);
-            for (shard, leases) in worker.routine.begin(leases, &*worker.store, worker.clock.now())
-            {
-                tokio::spawn(Arc::clone(worker).renew_routinely(shard, leases));
-            }
-            worker.probe_is_due.notify_one();
-            if !rest.is_zero() {
-                // Marked as idle, so that a new lease ends this wait: its ttl may be shorter.
-                worker.agenda().is_idle = true;
-                let _ = timeout(rest, worker.resume_ticks.notified()).await;
-            }
-        }
-        worker.resume_ticks.notified().await;
-    }
-}
-
-/// Probes the store after each [`tick`]. That notices a restart or a failover also for the leases that have no routine
-/// renewal for a while: those with a long ttl, and those of a manager that holds thousands.
-async fn probe(worker: Arc<Worker>) {
-    let alarm = alarm(&worker);
-    loop {
-        worker.probe_is_due.notified().await;
-        // A late reply is no failure, and must not be logged as one.
-        let probe = patience::unlimited(async { worker.store.probe(&alarm).await });
-        catch_panic("probe", probe).await;
-    }
-}
-
-/// Runs until the manager is gone and no release is pending.
-async fn run(worker: &Arc<Worker>) {
-    let leases = async {
-        while let ControlFlow::Continue(next) = worker.start_due() {
-            let left = next.map(|next| next.saturating_duration_since(worker.clock.now()));
-            tokio::select! {
-                biased;
-                () = worker.wake.notified() => {}
-                () = sleep(left.unwrap_or_default()), if left.is_some() => {}
-            }
-        }
-        worker.backlog.emptied().await;
-    };
-    tokio::select! {
-        biased;
-        () = leases => {}
-        () = worker.backlog.run(&worker.store) => {}
-        () = tick(worker) => {}
     }
 }
