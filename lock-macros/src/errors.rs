@@ -1,7 +1,7 @@
 //! Compile errors: the form of their messages, and several errors at once.
 //!
 //! A message reads like one of rustc: lower case, no full stop, first what is wrong and then a
-//! `help:` with something to type. Checks are combined with [`both`] and [`all`], because `?` would
+//! `help:` with something to type. Checks are combined with [`Errors`], [`both`] and [`all`], because `?` would
 //! stop at the first mistake, and the user would compile once for each.
 
 use std::fmt::Display;
@@ -42,6 +42,30 @@ fn in_one_line(text: impl Display) -> String {
     line
 }
 
+/// The errors of several checks, in their order.
+#[derive(Default)]
+pub(crate) struct Errors(Vec<Error>);
+
+impl Errors {
+    pub(crate) fn add(&mut self, error: Option<Error>) {
+        self.0.extend(error);
+    }
+
+    /// Adds the error of a check, if it has one, and returns its result.
+    pub(crate) fn note<T>(&mut self, result: Result<T>) -> Result<T> {
+        self.add(result.as_ref().err().cloned());
+        result
+    }
+
+    /// Fails with all errors, if there are any.
+    pub(crate) fn into_result(self) -> Result<()> {
+        let mut errors = self.0.into_iter();
+        let Some(mut first) = errors.next() else { return Ok(()) };
+        first.extend(errors);
+        Err(first)
+    }
+}
+
 /// Returns both values, or all errors.
 pub(crate) fn both<A, B>(a: Result<A>, b: Result<B>) -> Result<(A, B)> {
     match (a, b) {
@@ -56,14 +80,9 @@ pub(crate) fn both<A, B>(a: Result<A>, b: Result<B>) -> Result<(A, B)> {
 
 /// Returns all values, or all errors.
 pub(crate) fn all<T>(results: impl IntoIterator<Item = Result<T>>) -> Result<Vec<T>> {
-    let mut values = Ok(Vec::new());
-    for result in results {
-        values = both(values, result).map(|(mut values, value)| {
-            values.push(value);
-            values
-        });
-    }
-    values
+    let mut errors = Errors::default();
+    let values = results.into_iter().filter_map(|result| errors.note(result).ok()).collect();
+    errors.into_result().map(|()| values)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use quote::ToTokens as _;
 use syn::{Error, Expr, ExprLit, Ident, Lit, Path, Result, parse_quote_spanned, parse2};
 
 use crate::args::{Args, ungroup, without_quotes};
-use crate::errors::{both, message};
+use crate::errors::{Errors, message};
 use crate::func::{Func, Output};
 use crate::holders::Holders;
 use crate::hot;
@@ -41,56 +41,56 @@ pub(crate) struct Lock {
 impl Lock {
     /// Checks all arguments and the signature, and returns every error that it finds.
     pub(crate) fn check(args: &Args, func: &Func) -> Result<Self> {
-        let names = args.wrong_names.clone().map_or(Ok(()), Err);
-        let quotes = both(
-            without_quotes("or_else", args.or_else.as_ref(), "|_| 0"),
-            without_quotes("manager", args.manager.as_ref(), "self.locks"),
-        );
-        let required = match (Keys::check(args, func), &args.ttl) {
-            (Some(keys), Some(ttl)) => both(keys, Times::check(ttl, args)),
-            (Some(keys), None) => both(
-                keys,
-                Err(missing(
-                    "argument `ttl` is required: without it, the lock would never expire",
-                    "say how long the lease lasts without renewal, as in `ttl = \"30s\"`",
-                )),
-            ),
-            (None, Some(ttl)) => both(
-                Err(missing(
-                    "argument `key` is required",
-                    "say what to lock, as in `key = \"order:<id>\"`",
-                )),
-                Times::check(ttl, args),
-            ),
-            (None, None) => Err(missing(
-                "argument `key` is required",
-                "say what to lock and for how long, as in `key = \"order:<id>\", ttl = \"30s\"`",
-            )),
+        let mut errors = Errors::default();
+        errors.add(args.wrong_names.clone());
+        let keys = errors.note(Keys::check(args, func).unwrap_or_else(|| Err(missing_key(args))));
+        let times = match (&args.ttl, args.key.as_ref().or(args.keys.as_ref())) {
+            (Some(ttl), _) => errors.note(Times::check(ttl, args)),
+            (None, Some(_)) => errors.note(Err(missing_ttl())),
+            // Not reported, because the help for the missing key names `ttl` too.
+            (None, None) => Err(missing_ttl()),
         };
-        let lease = lease(args);
-        let runtime = runtime(args);
-        let reactions = both(OnLoss::check(args), OnCancel::check(args, func));
-        let others = both(both(lease, runtime), both(both(quotes, reactions), func.output()));
-        let holders_and_once =
-            both(both(Holders::check(args), hot::check(args)), Duplicate::check(args));
-        let (((), (keys, times)), (((holders, is_hot), duplicate), others)) =
-            both(both(names, required), both(holders_and_once, others))?;
-        let ((lease, runtime), ((_, (on_loss, on_cancel)), output)) = others;
+        let holders = errors.note(Holders::check(args));
+        let is_hot = errors.note(hot::check(args));
+        let duplicate = errors.note(Duplicate::check(args));
+        let lease = errors.note(lease(args));
+        let runtime = errors.note(runtime(args));
+        errors.add(without_quotes("or_else", args.or_else.as_ref(), "|_| 0").err());
+        errors.add(without_quotes("manager", args.manager.as_ref(), "self.locks").err());
+        let on_loss = errors.note(OnLoss::check(args));
+        let on_cancel = errors.note(OnCancel::check(args, func));
+        let output = errors.note(func.output());
+        errors.into_result()?;
         Ok(Self {
-            keys,
-            times,
-            holders,
-            is_hot,
-            on_loss,
-            on_cancel,
-            duplicate,
+            keys: keys?,
+            times: times?,
+            holders: holders?,
+            is_hot: is_hot?,
+            on_loss: on_loss?,
+            on_cancel: on_cancel?,
+            duplicate: duplicate?,
             or_else: args.or_else.clone(),
-            lease,
+            lease: lease?,
             manager: args.manager.clone(),
-            runtime,
-            output,
+            runtime: runtime?,
+            output: output?,
         })
     }
+}
+
+fn missing_key(args: &Args) -> Error {
+    let help = match args.ttl {
+        Some(_) => "say what to lock, as in `key = \"order:<id>\"`",
+        None => "say what to lock and for how long, as in `key = \"order:<id>\", ttl = \"30s\"`",
+    };
+    missing("argument `key` is required", help)
+}
+
+fn missing_ttl() -> Error {
+    missing(
+        "argument `ttl` is required: without it, the lock would never expire",
+        "say how long the lease lasts without renewal, as in `ttl = \"30s\"`",
+    )
 }
 
 /// Reports a missing argument. It has no tokens to underline, so the error points at the attribute.
