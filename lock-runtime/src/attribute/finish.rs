@@ -12,7 +12,6 @@ use contract::internal::KeyExt as _;
 use contract::{BoxFuture, Key};
 use futures_util::TryFutureExt as _;
 use tokio::runtime::Handle;
-use tokio::task::JoinError;
 
 use super::run::{Acquiring, OnFailure, Run, polled_after_return};
 use crate::error::{LockError, LossCause};
@@ -52,16 +51,35 @@ where
     let Some(body) = body.get_mut().take() else { polled_after_return() };
     let (output, error) = match acquiring.await {
         Ok(guard) => match spawn_and_join(guard, record, is_failure, body).await {
-            Ok(output) => return output,
-            Err(failure) => failure,
+            Ending::Returned(output) => return output,
+            Ending::LockFailed { output, error } => (output, error),
         },
         Err(error) => (None, error),
     };
     (on_failure.make)(on_failure.or_else, output, error)
 }
 
-/// The output of the body, or a failure of its lock together with any output.
-type Ending<R> = Result<R, (Option<R>, LockError)>;
+/// How the task of a body has ended.
+enum Ending<R> {
+    Returned(R),
+    /// Its own lock or an outer one has failed. There is no output if that has stopped the body.
+    LockFailed {
+        output: Option<R>,
+        error: LockError,
+    },
+}
+
+impl<R> Ending<R> {
+    fn stopped(error: LockError) -> Self {
+        Self::LockFailed { output: None, error }
+    }
+
+    /// Adds a failure of the body's own lock to what the body has done so far.
+    fn failed(so_far: Option<Self>, error: LockError) -> Self {
+        let Some(Self::Returned(output)) = so_far else { return Self::stopped(error) };
+        Self::LockFailed { output: Some(output), error }
+    }
+}
 
 async fn spawn_and_join<R: Send + 'static>(
     guard: LockGuard,
@@ -73,31 +91,30 @@ async fn spawn_and_join<R: Send + 'static>(
     let mut delivery =
         Delivery { ending: None, is_failure, key: key.clone(), template: guard.template() };
     let record = move |ending: &Ending<R>, guard: &LockGuard| {
-        if let Ok(output) = ending {
+        if let Ending::Returned(output) = ending {
             record(output, guard);
         }
     };
-    let keep_both: OnFailure<(), Ending<R>> = OnFailure {
-        or_else: (),
-        make: |(), ending, error| Err((ending.and_then(Result::ok), error)),
-    };
+    let keep_both =
+        OnFailure { or_else: (), make: |(), so_far, error| Ending::failed(so_far, error) };
     let enclosing = Enclosing::of(&guard);
     let work = Work { body, guard, enclosing };
     let task = async move {
         // Captures it whole, because separate captures have no fixed order of dropping.
         let work = work;
-        let body = pin!(Some(work.enclosing.run(work.body).map_err(|lost| (None, lost))));
+        let body = work.enclosing.run(work.body).map_ok_or_else(Ending::stopped, Ending::Returned);
+        let body = pin!(Some(body));
         delivery.ending =
             Some(Run::new(Box::pin(ready(Ok(work.guard))), keep_both, record, body).await);
         delivery
     };
-    let task = tokio::spawn(in_current_context(task));
-    match task.await.map(|mut delivery| delivery.ending.take()).map_err(JoinError::try_into_panic) {
-        Ok(Some(ending)) => ending,
-        Err(Ok(panic)) => resume_unwind(panic),
+    let ending = match tokio::spawn(in_current_context(task)).await {
+        Ok(mut delivery) => delivery.ending.take(),
+        Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
         // The runtime has ended, and has dropped the task.
-        Ok(None) | Err(Err(_)) => Err((None, LockError::Lost { key, cause: LossCause::ShutDown })),
-    }
+        Err(_) => None,
+    };
+    ending.unwrap_or(Ending::stopped(LockError::Lost { key, cause: LossCause::ShutDown }))
 }
 
 /// What a task owns. Fields are dropped in order. So even if the task never starts, the body is dropped before any lock is
@@ -119,7 +136,8 @@ struct Delivery<R> {
 
 impl<R> Drop for Delivery<R> {
     fn drop(&mut self) {
-        if let Some(Ok(output) | Err((Some(output), _))) = &self.ending
+        if let Some(Ending::Returned(output) | Ending::LockFailed { output: Some(output), .. }) =
+            &self.ending
             && (self.is_failure)(output)
         {
             let (key, template) = (self.key.logged(), self.template);
