@@ -2,7 +2,7 @@
 //! server is the quickest to start and the easiest to break on purpose.
 //!
 //! Four folders follow the life of a call: `acquiring`, `waiting`, `holding` and `cancellation`.
-//! Each folder opens with what it tests, and `tests/README.md` lists them all.
+//! Each folder opens with what it tests.
 
 mod acquiring;
 mod cancellation;
