@@ -63,23 +63,22 @@ fn summary_page(results: &Results) -> Result<String> {
     paragraph(
         &mut text,
         "What `#[redis_lock]` costs, compared with other libraries and with a lock written by hand, \
-         which has neither renewal nor a queue. Each question links to the table that answers it.",
+         which has neither renewal nor a queue. Each question links to the full results.",
     );
     summary::write(&mut text, results, TABLES_PAGE)?;
+    paragraph(
+        &mut text,
+        "The advisory lock of sqlx writes nothing to the disk, so slow commits favour it further. \
+         But it occupies a connection for each holder and waiter.",
+    );
     text.push_str("\n## How it was measured\n");
     write_conditions(&mut text, results)?;
     paragraph(
         &mut text,
-        "The factors depend on the machine, so repeat the measurements that matter to you. \
-         [Ten times the load](../../benches/README.md#ten-times-the-load) costs up to 15 times as much, \
-         depending on the feature and the store.",
+        "The factors depend on the machine. PostgreSQL ran without [a pooler](postgresql.md#poolers), \
+         which adds work. See also [ten times the load](../../benches/README.md#ten-times-the-load) and \
+         [the method](../../benches/README.md#how-it-is-measured).",
     );
-    paragraph(
-        &mut text,
-        "The figures for PostgreSQL are for a direct connection. Behind [a pooler](postgresql.md#poolers), a call \
-         does more work on the server, and a connection has only one batch in flight.",
-    );
-    writeln!(text, "\n[All results]({TABLES_PAGE}) include further scenarios, and the versions.")?;
     Ok(text)
 }
 

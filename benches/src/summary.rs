@@ -38,44 +38,24 @@ enum Rows {
     At(Retry),
     /// This project with `hot`, and the others, with this number of callers.
     Rush(usize),
-    /// Each row is this project on another store, so there is nothing to compare with.
-    Stores,
 }
 
 const QUESTIONS: &[Question] = &[
     ask("How long does one call take on a local Redis?", "redis-one-task-unpinned"),
     ask("How many locks a second do 64 tasks take?", "redis-64-tasks-unpinned"),
-    ask("… with the tasks on one core, Redis on another?", "redis-64-tasks-pinned"),
-    ask("… the same with a single-threaded runtime?", "redis-64-tasks-current-thread"),
-    ask("… over a network link of 1 ms?", "redis-over-a-link-64-tasks-unpinned"),
     ask("How long can one of 16 callers wait on a hot key?", HOT_KEY)
         .among(Rows::At(Retry::Default)),
     ask("… if the other locks retry after 1 ms?", HOT_KEY).among(Rows::At(Retry::Short)),
     ask("How many turns a second does a hot key allow?", HOT_KEY).of(TURNS),
-    ask("… over a network link of 1 ms?", "a-hot-key-over-a-link-unpinned").of(TURNS),
-    ask("With `hot`, how many turns a second for 16 callers that update a row?", RUSH)
-        .of(REAL_TURNS)
-        .among(Rows::Rush(16)),
-    ask("… for 256 callers?", RUSH).of(REAL_TURNS).among(Rows::Rush(256)),
-    ask("How soon after a release does a waiter start?", HAND_OVER).among(Rows::At(Retry::Default)),
-    ask("… if the other locks retry after 1 ms?", HAND_OVER).among(Rows::At(Retry::Short)),
-    ask("How many commands a second do 1,000 waiters send?", "1000-waiters-for-one-key-unpinned"),
+    ask("… with `hot`, if each turn updates a row?", RUSH).of(REAL_TURNS).among(Rows::Rush(16)),
     ask("How long does one call take on PostgreSQL?", "postgresql-one-task-unpinned"),
     ask("How many locks a second on PostgreSQL, with 64 tasks?", "postgresql-64-tasks-unpinned"),
     ask("… on etcd?", "etcd-64-tasks-unpinned"),
     ask("… on ZooKeeper?", "zookeeper-64-tasks-unpinned"),
     ask("How many turns a second on a hot key in PostgreSQL?", "a-hot-key-in-postgresql-unpinned"),
-    ask("… in ZooKeeper?", "a-hot-key-in-zookeeper-unpinned"),
-    ask(
-        "How many round trips does a call with 16 free keys take?",
-        "round-trips-of-a-call-unpinned",
-    )
-    .of("16 keys")
-    .among(Rows::Stores),
 ];
 
 const HOT_KEY: &str = "a-hot-key-unpinned";
-const HAND_OVER: &str = "hand-over-to-another-process-unpinned";
 const RUSH: &str = "a-flash-sale-in-redis-unpinned";
 const TURNS: &str = "turns a second";
 const REAL_TURNS: &str = "turns a second, real body";
@@ -104,61 +84,16 @@ pub(crate) fn write(text: &mut String, results: &Results, page: &str) -> Result<
         lines.extend(question.answer(results, page).or(shows_gaps.then_some(gap)));
     }
     if lines.len() > 1 {
-        paragraph(
-            text,
-            "For rates and for the time of a call, the last column is the median of the factors \
-             within each round. So it may differ from what you get by dividing the two values \
-             beside it, which may come from different rounds.",
-        );
         write_table(text, &lines, "---")?;
         paragraph(
             text,
-            "The last column compares `redis_lock` with the better of the lock by hand and the \
-             best other library. \"Level\" means that the difference is below 5 %, or within the \
-             noise between rounds. A hot key is a key that many callers want at once, and a turn \
-             is one locked call on it. Each value is a median, except for the longest waits on a \
-             hot key.",
+            "A hot key is one that many callers want at once, and a turn is one call on it. Values \
+             are medians, but waits are the longest. The last column compares `redis_lock` with its \
+             best rival. Most factors are formed within each round, so dividing the values may give \
+             another. \"Level\" means within 5 %, or within the noise.",
         );
     }
-    write_advisory_lock(text, results);
     Ok(())
-}
-
-/// Names each measurement in which a user would be served as well by an advisory lock.
-fn write_advisory_lock(text: &mut String, results: &Results) {
-    let (mut compared, mut cases) = (0, Vec::new());
-    for (name, verdict) in results.sections().flat_map(compare_with_sqlx) {
-        compared += 1;
-        let how = match verdict {
-            Verdict::Better(_) => continue,
-            Verdict::Level => "level".to_owned(),
-            Verdict::Worse(factor) => format!("{} as fast", times(factor)),
-        };
-        cases.push(format!("\"{name}\" ({how})"));
-    }
-    if !cases.is_empty() {
-        let words = format!(
-            "**The advisory lock of sqlx is as fast or faster in {} of {compared} measurements:** {}. \
-             Each factor compares it with `{OURS}` without `hot`, around an empty body. The \
-             advisory lock writes nothing to the disk, but occupies a connection for each holder \
-             and each waiter.",
-            cases.len(),
-            cases.join("; ")
-        );
-        paragraph(text, &words);
-    }
-}
-
-/// Compares each row of sqlx with this project's row for the same load, and names that measurement.
-fn compare_with_sqlx(section: &Section) -> impl Iterator<Item = (String, Verdict)> {
-    section.rows.iter().filter_map(|sqlx| {
-        // A flash sale has several rows for each lock, whose names end with the load, such as ", 16 callers".
-        let load = sqlx.name.strip_prefix(Contender::Sqlx.name())?;
-        let ours = [Contender::Attribute, Contender::Guard]
-            .iter()
-            .find_map(|lock| section.row(&format!("{}{load}", lock.name())))?;
-        Some((format!("{}{load}", section.title), Verdict::new(section, 0, ours, sqlx)?))
-    })
 }
 
 impl Question {
@@ -190,7 +125,6 @@ impl Question {
                 let ours = section.row(&format!("{}{suffix}", Contender::Hot.name()))?;
                 compare(section, metric, ours, |name| name.ends_with(&suffix))
             }
-            Rows::Stores => [range(section, metric)?, NONE.into(), NONE.into(), NONE.into()],
         };
         let link = format!("[{}]({page}#{})", self.text, anchor(heading));
         Some([link].into_iter().chain(answer).collect())
@@ -219,14 +153,6 @@ fn compare(
     let [ours, by_hand, library] = [Some(ours), by_hand, library]
         .map(|row| row.map_or_else(|| NONE.to_owned(), |row| cell(section, metric, row)));
     [ours, by_hand, library, verdict]
-}
-
-/// Returns the least and the greatest value, with the names of their rows.
-fn range(section: &Section, metric: usize) -> Option<String> {
-    let mut rows: Vec<_> = section.rows.iter().collect();
-    rows.sort_by(|a, b| section.value(a, metric).total_cmp(&section.value(b, metric)));
-    let [least, greatest] = [rows.first()?, rows.last()?].map(|row| cell(section, metric, row));
-    Some(format!("{least} to {greatest}"))
 }
 
 /// Returns a value with its unit, and with that part of the row's name which the column's head does not tell.
@@ -310,23 +236,6 @@ mod tests {
     fn compares_rates_within_each_round() {
         let verdict = verdict(Metric::rate("rate"), &[2.0, 3.0, 8.0], &[1.0, 3.0, 4.0]);
         assert_eq!(verdict, Some(Verdict::Better(2.0)));
-    }
-
-    #[test]
-    fn compares_sqlx_with_the_plain_lock_under_each_load() {
-        let mut section = Section::new("Sale", "", &[Metric::rate("rate")], &[]);
-        for (load, plain) in [("", 8.0), (", 16 callers", 1.0)] {
-            for (lock, rate) in
-                [(Contender::Hot, 40.0), (Contender::Attribute, plain), (Contender::Sqlx, 4.0)]
-            {
-                section.record(&format!("{}{load}", lock.name()), 0, Ok(vec![rate]));
-            }
-        }
-        let expected = [("Sale", Verdict::Better(2.0)), ("Sale, 16 callers", Verdict::Worse(4.0))];
-        assert_eq!(
-            compare_with_sqlx(&section).collect::<Vec<_>>(),
-            expected.map(|(name, verdict)| (name.to_owned(), verdict))
-        );
     }
 
     #[test]
