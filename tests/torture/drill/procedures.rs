@@ -1,5 +1,5 @@
-//! The operator's procedures, as `docs/operators/maintenance.md` describes them. This file also starts the servers of
-//! the drills in `silence.rs`.
+//! The operator's procedures, as each store's page in `docs/reference` describes them. This file also starts the servers
+//! of the drills in `silence.rs`.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -185,7 +185,7 @@ async fn warns_once_of_sentinels_that_the_url_does_not_name() {
     assert_eq!(counts, [["2", "3"]]);
 }
 
-/// The procedure of `docs/operators/maintenance.md`. The manager gets no announcement, and so does not pause.
+/// The procedure of `docs/reference/redis.md`. The manager gets no announcement, and so does not pause.
 #[tokio::test]
 async fn loses_no_write_while_the_master_pauses_its_clients() {
     let sentinels = start().await;
