@@ -1,4 +1,4 @@
-//! A complete service with actix-web. `docs/guide/actix-web.md` quotes and explains it.
+//! A complete service with actix-web. `docs/guide/frameworks.md` explains it.
 //!
 //! ```text
 //! LOCK_URL=memory:// cargo run -p examples --bin orders

@@ -1,4 +1,4 @@
-//! The optional `Idempotency-Key` of `docs/guide/idempotency.md`.
+//! The optional `Idempotency-Key` of `docs/guide/webhook.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
