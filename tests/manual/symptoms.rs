@@ -1,4 +1,4 @@
-//! The page of symptoms explains each warning and error that the library logs.
+//! Each log message that the page of symptoms quotes is one that the library logs.
 
 use std::fs;
 use std::path::Path;
@@ -32,21 +32,19 @@ fn quotations(row: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn explains_each_warning_and_error_of_the_log() {
+fn quotes_only_messages_that_are_logged() {
     let page = fs::read_to_string(root().join("docs/reference/symptoms.md")).unwrap();
     let (_, events) = page.split_once("## Log events").unwrap();
     let rows = events.lines().filter(|line| line.starts_with("| `"));
-    let beginnings: Vec<_> =
+    let mut beginnings: Vec<_> =
         rows.flat_map(quotations).map(|quoted| quoted.split(" …").next().unwrap()).collect();
+    assert!(beginnings.contains(&"lost"), "{beginnings:?}");
     let mut messages = Vec::new();
     for folder in ["lock-runtime/src", "lock-stores"] {
         collect_messages(&root().join(folder), &mut messages);
     }
-    assert!(messages.iter().any(|message| message == "lost"), "{messages:?}");
 
-    messages.retain(|message| {
-        !beginnings.iter().any(|beginning| message.trim_start_matches('`').starts_with(beginning))
-    });
+    beginnings.retain(|beginning| !messages.iter().any(|message| message.starts_with(*beginning)));
 
-    assert_eq!(messages, [""; 0]);
+    assert_eq!(beginnings, [""; 0], "correct these rows in docs/reference/symptoms.md");
 }

@@ -6,7 +6,6 @@ mod tests;
 
 use self::shop::Shop;
 
-// The page quotes the imports from here on.
 use std::mem;
 use std::panic::AssertUnwindSafe;
 use std::time::{Duration, SystemTime};
