@@ -305,7 +305,7 @@ impl<T: Transport> SenderInner<T> {
     /// Stops new bodies while more records wait than the replies to one window of requests can cause. With a lower
     /// limit, most calls of an ordinary burst would be stopped, which costs each of them a request.
     ///
-    /// The bound in `docs/reference/once.md` follows from this limit. It counts the waiting records and those in
+    /// The bound in `lock-macros/README.md` follows from this limit. It counts the waiting records and those in
     /// flight: two windows, one batch, and in Redis and etcd the window of large results.
     ///
     /// A connection that was given up stops none. Its records fail anyway, and the calls have moved to a new

@@ -52,7 +52,7 @@ pub async fn nightly_bounds_the_bodies_that_a_crash_repeats(store: &dyn Store) {
     }
 }
 
-/// Returns the figure of `docs/reference/once.md`.
+/// Returns the figure of `lock-macros/README.md`.
 fn bound(store: &dyn Store) -> usize {
     match store.url().split_once("://") {
         Some(("postgres", _)) => 768,
