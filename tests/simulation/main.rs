@@ -1,5 +1,5 @@
 //! Several instances of a service share a store in memory, on a paused clock. A seed draws what happens to them.
-//! `docs/maintainers/simulation.md` says how to run this, and what it does not cover.
+//! `docs/maintainers/torture.md` says how to run this, and what it does not cover.
 //!
 //! | part | job |
 //! | --- | --- |
