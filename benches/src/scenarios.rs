@@ -211,7 +211,7 @@ impl Scenario {
     }
 }
 
-/// Returns the anchor of a heading, as forges and mdBook make it.
+/// Returns the anchor of a heading, as forges make it.
 pub(crate) fn anchor(heading: &str) -> String {
     let is_kept = |c: &char| c.is_alphanumeric() || " -_".contains(*c);
     heading.to_lowercase().chars().filter(is_kept).collect::<String>().replace(' ', "-")

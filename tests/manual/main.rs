@@ -1,6 +1,5 @@
 //! The guide in `docs`, and all other Markdown files, are up to date.
 
-mod failures;
 mod pages;
 mod symptoms;
 

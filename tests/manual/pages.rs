@@ -47,7 +47,7 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
     text.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0))
 }
 
-/// Returns the anchors of the headings, as forges and mdBook make them.
+/// Returns the anchors of the headings, as forges make them.
 fn anchors(text: &str) -> BTreeSet<String> {
     let headings = text.lines().filter_map(|line| {
         line.trim_start_matches('#').strip_prefix(' ').filter(|_| line.starts_with('#'))
@@ -78,29 +78,25 @@ fn links_lead_to_files_and_headings() {
 }
 
 #[test]
-fn summary_has_all_pages_of_the_guide() {
+fn index_lists_all_pages() {
     let docs = root().join("docs");
-    let summary = fs::read_to_string(docs.join("SUMMARY.md")).unwrap();
-    let listed: BTreeSet<_> = links(&summary).map(|link| docs.join(link)).collect();
-    let pages = pages().into_iter().map(|(page, _)| page);
-    let pages: BTreeSet<_> =
-        pages.filter(|page| page.starts_with(&docs) && !page.ends_with("SUMMARY.md")).collect();
-    assert_eq!(listed, pages);
+    let index = fs::read_to_string(docs.join("README.md")).unwrap();
+    let listed: BTreeSet<_> = links(&index).map(|link| docs.join(link)).collect();
+    let mut unlisted: Vec<_> = pages().into_iter().map(|(page, _)| page).collect();
+    unlisted.retain(|page| page.starts_with(&docs) && !listed.contains(page));
+    assert_eq!(unlisted, [docs.join("README.md")]);
 }
 
-/// Returns the pages of the guide, relative to `docs`, in the order of the contents.
+/// Returns the pages of the guide, relative to `docs`, in the order of the index.
 fn guide() -> Vec<String> {
-    let summary = fs::read_to_string(root().join("docs/SUMMARY.md")).unwrap();
-    links(&summary).filter(|link| link.starts_with("guide/")).map(str::to_owned).collect()
+    let index = fs::read_to_string(root().join("docs/README.md")).unwrap();
+    links(&index).filter(|link| link.starts_with("guide/")).map(str::to_owned).collect()
 }
 
 #[test]
 fn guide_is_one_path() {
     let read = |page: &str| fs::read_to_string(root().join("docs").join(page)).unwrap();
     let guide = guide();
-    let overview = read("README.md");
-    let listed: Vec<_> = links(&overview).filter(|link| link.starts_with("guide/")).collect();
-    assert_eq!(listed, guide, "docs/README.md has another order than docs/SUMMARY.md");
     for (page, next) in guide.iter().zip(&guide[1..]) {
         let text = read(page);
         let end = text.rsplit("\n\n").next().unwrap();
@@ -149,7 +145,8 @@ fn examples(text: &str) -> Vec<Example> {
 /// Returns the pages that are included in the documentation of a crate, and so run as its tests.
 fn doc_tested_pages() -> BTreeSet<PathBuf> {
     let mut pages = BTreeSet::new();
-    for file in ["examples/lib.rs", "lock-runtime/src/lib.rs"].map(|file| root().join(file)) {
+    let files = ["examples/lib.rs", "lock-macros/src/lib.rs", "lock-runtime/src/lib.rs"];
+    for file in files.map(|file| root().join(file)) {
         let source = fs::read_to_string(&file).unwrap();
         for rest in source.split("[doc = include_str!(\"").skip(1) {
             let path = rest.split_once('"').unwrap().0;
@@ -174,16 +171,6 @@ fn compiles_every_example_of_a_page() {
         uncompiled, [""; 0],
         "add the page to examples/lib.rs, or quote compiled code below `<!-- from FILE -->`"
     );
-}
-
-#[test]
-fn compiles_every_example_of_the_attribute() {
-    let source = fs::read_to_string(root().join("lock-macros/src/lib.rs")).unwrap();
-    let lines = source.lines().filter_map(|line| line.strip_prefix("///"));
-    let documentation = lines.collect::<Vec<_>>().join("\n");
-    let compiled = examples(&documentation).iter().filter(|example| !example.is_ignored).count();
-    assert!(compiled > 0);
-    assert_eq!(documentation.matches("```").count(), 2 * compiled);
 }
 
 /// An example that needs more code than a page can show is quoted from a test or a program.
@@ -216,19 +203,20 @@ fn readme_links_to_each_everyday_job() {
     let mut recipes = anchors(&read("docs/guide/recipes.md"));
     recipes.remove("recipes"); // the title of the page
     let recipes = recipes.iter().map(|anchor| format!("recipes.md#{anchor}"));
-    let pages = ["webhook.md", "idempotency.md", "jobs.md", "leader.md"].map(str::to_owned);
+    let pages =
+        ["webhook.md", "webhook.md#an-idempotency-key", "jobs.md", "leader.md"].map(str::to_owned);
     for job in recipes.chain(pages) {
         assert!(linked.contains(format!("docs/guide/{job}").as_str()), "{job}");
     }
 }
 
 #[test]
-fn recipes_quote_only_tested_code() {
+fn recipes_quote_only_compiled_files() {
     for page in
         ["guide/recipes", "guide/webhook", "guide/jobs", "guide/leader", "reference/recipes"]
     {
         let text = fs::read_to_string(root().join(format!("docs/{page}.md"))).unwrap();
-        let quotes = text.matches("<!-- from tests/").count();
+        let quotes = text.matches(MARK).count();
         assert_eq!(text.matches("```rust").count(), quotes, "{page}");
     }
 }
