@@ -347,7 +347,7 @@ impl LockRequest {
     /// unless `postgres::mark_done` has written the record in the work's transaction. Needs one key and one holder; ZooKeeper and Redlock refuse it.
     ///
     /// The key has to tell the operations apart. So the request fails with [`LockError::InvalidKey`] for a template
-    /// with a value that prints as `null`, `None`, `undefined`, `""` or `Some("")`. It fails with
+    /// with a value that means "no value", such as `null`, `None` or `""`. It fails with
     /// [`LockError::NotConfigured`] on a Redis that has neither an append-only file nor a replica.
     ///
     /// ```

@@ -57,8 +57,17 @@ async fn refuses_any_placeholder_in_a_const() {
     async fn several() -> Result<(), LockError> {
         Ok(())
     }
+    fn template() -> &'static str {
+        UNFILLED
+    }
+    #[redis_lock(key = template(), ttl = "30s")]
+    async fn returned(order: u64) -> Result<u64, LockError> {
+        Ok(order)
+    }
 
     let locks = LockManager::in_memory();
+    assert_invalid(locks.scope(returned(7)).await, "key!(");
+    assert_invalid(locks.lead(UNFILLED, async |_| Ok::<_, LockError>(())).await, "key!(");
     assert_invalid(locks.scope(one()).await, "key!(");
     assert_invalid(locks.scope(several()).await, "key!(");
 }
@@ -124,7 +133,7 @@ async fn refuses_each_missing_value() {
     }
 
     let locks = LockManager::in_memory();
-    for id in ["null", "None", "undefined", r#""""#, r#"Some("")"#] {
+    for id in ["null", "None", "undefined", r#""""#, r#"Some("")"#, "Null", r#"String("")"#] {
         assert_invalid(locks.scope(pay("acme", id)).await, "as fixed text");
         assert_invalid(locks.scope(pay(id, "7")).await, "as fixed text");
 

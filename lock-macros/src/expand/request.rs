@@ -6,7 +6,7 @@ use syn::ext::IdentExt as _;
 use syn::spanned::Spanned as _;
 use syn::{Error, Expr, Ident, LitStr, Path};
 
-use crate::func::Func;
+use crate::func::{Func, mentions};
 use crate::holders::Holders;
 use crate::keys::{Key, Keys, is_constant, templates_in};
 use crate::model::Lock;
@@ -65,8 +65,8 @@ fn keys(keys: &Keys, func: &Func, runtime: &Path) -> (TokenStream, TokenStream) 
             )
         }
         Keys::Iterator(expr) => {
-            let params = params(expr, func);
-            (name_of(expr), quote_spanned!(site=> #runtime::__private::keys(#params, #expr)))
+            let origin = origin(expr, func);
+            (name_of(expr), quote_spanned!(site=> #runtime::__private::keys(#origin, #expr)))
         }
     }
 }
@@ -76,21 +76,20 @@ fn key(key: &Key, func: &Func, runtime: &Path) -> (TokenStream, TokenStream) {
     match key {
         Key::Template(lit, checked) => (lit.to_token_stream(), template(checked, runtime)),
         Key::Expr(expr) => {
-            let params = params(expr, func);
-            (name_of(expr), quote_spanned!(site=> #runtime::__private::key(#params, #expr)))
+            let origin = origin(expr, func);
+            (name_of(expr), quote_spanned!(site=> #runtime::__private::key(#origin, #expr)))
         }
     }
 }
 
-/// Generates the names of the parameters, for the check of placeholders at run time. For a constant, it generates `None`,
-/// which refuses every placeholder.
-fn params(expr: &Expr, func: &Func) -> TokenStream {
-    let site = Span::mixed_site();
-    if is_constant(expr) {
-        return quote_spanned!(site=> ::core::option::Option::None);
-    }
-    let names = func.params().into_iter().map(|param| param.ident.unraw().to_string());
-    quote_spanned!(site=> ::core::option::Option::Some(&[#(#names),*]))
+/// Generates what the check of placeholders needs at run time: the names of the parameters, and whether none of them can
+/// supply the text of `expr`.
+fn origin(expr: &Expr, func: &Func) -> TokenStream {
+    let params: Vec<_> = func.params().iter().map(|param| param.ident.unraw()).collect();
+    let uses_param = params.iter().any(|param| mentions(expr.to_token_stream(), param));
+    let is_constant = !uses_param || is_constant(expr);
+    let names = params.iter().map(Ident::to_string);
+    quote_spanned!(Span::mixed_site()=> (&[#(#names),*], #is_constant))
 }
 
 /// Generates the name of a lock whose keys an expression computes: the templates of its `key!`

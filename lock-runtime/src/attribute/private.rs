@@ -74,14 +74,14 @@ impl<I: IntoIterator<Item = Key>> Target for All<I> {
     }
 }
 
-/// The names of a function's parameters, or `None` if the expression of its key is a `const`. No client chooses the text
-/// of a `const`, so any placeholder in it is a mistake.
-type Params = Option<&'static [&'static str]>;
+/// The names of a function's parameters, and whether the expression of its key is constant. No client chooses the text of a
+/// constant, so any placeholder in it is a mistake.
+type Origin = (&'static [&'static str], bool);
 
 /// The keys that an expression evaluates to.
-pub fn keys<'a>(params: Params, keys: impl Keys + 'a) -> All<Box<dyn Iterator<Item = Key> + 'a>> {
+pub fn keys<'a>(origin: Origin, keys: impl Keys + 'a) -> All<Box<dyn Iterator<Item = Key> + 'a>> {
     // Boxed, so that a value of the wrong type is a single error.
-    All(Box::new(keys.into_keys(params)))
+    All(Box::new(keys.into_keys(origin)))
 }
 
 /// A type that can be the value of `keys`.
@@ -92,22 +92,19 @@ pub fn keys<'a>(params: Params, keys: impl Keys + 'a) -> All<Box<dyn Iterator<It
 )]
 pub trait Keys {
     /// The items as keys.
-    fn into_keys(self, params: Params) -> impl Iterator<Item = Key>;
+    fn into_keys(self, origin: Origin) -> impl Iterator<Item = Key>;
 }
 
 #[diagnostic::do_not_recommend]
 impl<I: IntoIterator<Item: Into<Key>>> Keys for I {
-    fn into_keys(self, params: Params) -> impl Iterator<Item = Key> {
-        self.into_iter().map(move |item| key(params, item))
+    fn into_keys(self, origin: Origin) -> impl Iterator<Item = Key> {
+        self.into_iter().map(move |item| key(origin, item))
     }
 }
 
 /// The key that an expression evaluates to.
-pub fn key(params: Params, key: impl Into<Key>) -> Key {
-    match params {
-        Some(params) => Key::of_expression(key, params),
-        None => Key::as_written(key),
-    }
+pub fn key((params, is_constant): Origin, key: impl Into<Key>) -> Key {
+    Key::of_expression(key, params, is_constant)
 }
 
 /// Checks that the value of a placeholder has a text.

@@ -127,7 +127,7 @@ impl LockManager {
         let options = Options { ttl: Duration::from_secs(10), template: "<leader>" };
         let options = Arc::new(Mutex::new(options));
         let locks = self.clone();
-        let key = key.into();
+        let key = Key::as_written(key);
         let shared = Arc::clone(&options);
         let future = async move {
             let options = *lock(&shared);

@@ -132,8 +132,8 @@ pub trait KeyExt: Sized {
     fn as_written<K: Into<Self>>(key: K) -> Self;
 
     /// Converts the value of an expression in the attribute. Its text may come from a client, so a placeholder is a mistake
-    /// only if it names one of the function's `params`.
-    fn of_expression<K: Into<Self>>(key: K, params: &[&str]) -> Self;
+    /// only if it names one of the function's `params`. If the expression `is_constant`, a `&str` may have none at all.
+    fn of_expression<K: Into<Self>>(key: K, params: &[&str], is_constant: bool) -> Self;
 
     /// Returns a new key that begins with this one, and masks the same values.
     fn with_suffix(&self, suffix: &str) -> Self;
@@ -167,9 +167,10 @@ impl KeyExt for Key {
         }
     }
 
-    fn of_expression<K: Into<Self>>(key: K, params: &[&str]) -> Self {
-        if !is_type::<K, &str>() && !is_type::<K, String>() {
-            return key.into();
+    fn of_expression<K: Into<Self>>(key: K, params: &[&str], is_constant: bool) -> Self {
+        let is_str = is_type::<K, &str>();
+        if is_str && is_constant || !is_str && !is_type::<K, String>() {
+            return Self::as_written(key);
         }
         // A parameter that only the key was meant to use has often been renamed to `_id`, to silence the compiler.
         let is_param =
@@ -222,7 +223,7 @@ impl KeyExt for Key {
 
     fn once_error(&self) -> Option<&'static str> {
         matches!(self.flaw, Some(Flaw::NoValue)).then_some(
-            "one of its values is `null`, `None`, `undefined`, `\"\"` or `Some(\"\")`, so with `once`, all calls that \
+            "one of its values means \"no value\", as `null`, `None`, `undefined` and `\"\"` do, so with `once`, all calls that \
              lack it would count as duplicates; if you mean that value, write it as fixed text, as in \
              `key!(\"event:None:<id>\")`",
         )

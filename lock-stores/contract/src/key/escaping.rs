@@ -12,8 +12,9 @@ use super::{Flaw, Key, MAX_VALUE, Problem};
 /// Room for most keys, such as one with three UUIDs, so that building one allocates only once.
 const USUAL_KEY: usize = 160;
 
-/// What JSON, Rust, Python and JavaScript print for a value that is missing or empty.
-const NO_VALUE: [&str; 5] = ["null", "None", "undefined", r#""""#, r#"Some("")"#];
+/// What JSON, Rust, Python, JavaScript and the `Debug` of `serde_json` print for a value that is missing or empty.
+const NO_VALUE: [&str; 7] =
+    ["null", "None", "undefined", r#""""#, r#"Some("")"#, "Null", r#"String("")"#];
 
 /// Builds a key from the text and the values of a template, one part after the other.
 ///
