@@ -155,13 +155,13 @@ impl ServerList {
         let form = format!("user:password@host:{default_port},host:{default_port}/prefix");
         let list =
             Self::read(url, default_port).map_err(|problem| explain(url, &problem, &form))?;
-        // The second scheme would be read as a host, and the rest as the path. So two orders of the same servers would
+        // The path begins at the first `/`, and so has swallowed the further servers. Two orders of the same servers would
         // not exclude each other.
-        if is_list_of_urls(url) {
-            let path = list.path.replace('%', "%25").replace('/', "%2F");
+        if is_list_of_urls(url) || UrlParts::split(url)?.path.contains(',') {
+            let path = list.path.replace('%', "%25").replace('/', "%2F").replace(',', "%2C");
             return Err(format!(
-                "the URL repeats its scheme; write it only once, before the first server; if this service has run with \
-                 that URL, keep its locks and records by adding `/{path}` after the last server"
+                "the URL repeats its scheme or its path; write it as `{form}`; if this service has run with that URL, \
+                 keep its locks and records by adding `/{path}` after the last server"
             ));
         }
         Ok(list)
@@ -210,7 +210,7 @@ mod tests {
         let list = ServerList::parse("etcd://app:a%2Fb@a, [::1]:2/locks/", 2379).unwrap();
         assert_eq!(list.name("etcd"), "etcd://a:2379,[::1]:2/locks");
         assert_eq!(list.login, Some(("app".to_owned(), "a/b".to_owned())));
-        let advised = ServerList::parse("etcd://a:1,b:1,c:1/b:1,etcd:%2F%2Fc:1", 2379).unwrap();
+        let advised = ServerList::parse("etcd://a:1,b:1,c:1/b:1%2Cetcd:%2F%2Fc:1", 2379).unwrap();
         assert_eq!(advised.path, "b:1,etcd://c:1");
         for (url, problem) in [
             ("etcd://app:s3cret/1@a", "comes before the `@`"),
@@ -219,7 +219,8 @@ mod tests {
             ("etcd://app@a", "no password"),
             ("etcd://", "empty host"),
             ("etcd://a,etcd://b", "adding `/b` after"),
-            ("etcd://a:1,etcd://b:1,etcd://c:1", "adding `/b:1,etcd:%2F%2Fc:1` after"),
+            ("etcd://a/x,b/x", "adding `/x%2Cb%2Fx` after"),
+            ("etcd://a:1,etcd://b:1,etcd://c:1", "adding `/b:1%2Cetcd:%2F%2Fc:1` after"),
         ] {
             let error = ServerList::parse(url, 2379).unwrap_err();
             assert!(error.contains(problem) && !error.contains("s3cret"), "{error}");

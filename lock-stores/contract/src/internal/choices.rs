@@ -38,11 +38,13 @@ impl Choices {
     pub fn take_from(&mut self, url: &str) -> Result<String, String> {
         let url = trim_url(url);
         let (url, fragment) = url.strip_suffix(INSECURE).map_or((url, ""), |url| (url, INSECURE));
-        let Some((address, query)) = url.split_once('?') else {
-            return Ok([url, fragment].concat());
-        };
+        let (address, query) = url.split_once('?').unwrap_or((url, ""));
+        // In etcd and ZooKeeper, it would pass as a part of the path.
+        if address.contains("key_prefix=") {
+            return Err("the URL has no `?` before its options".to_owned());
+        }
         let mut others = Vec::new();
-        for option in query.split('&') {
+        for option in query.split_terminator('&') {
             let (name, value) = option.split_once('=').unzip();
             match name.unwrap_or(option) {
                 name @ "key_prefix" => {
@@ -71,9 +73,10 @@ fn choose<T: FromStr + PartialEq>(
 ) -> Result<(), String> {
     // A mistyped delimiter or a comment would otherwise become part of the prefix, and separate the locks from those of
     // other instances.
-    if value.is_some_and(|value| value.contains(['=', '?', '#', '@', ' ', '"', '\''])) {
+    let is_suspect = |c: char| c.is_control() || r#" "'=?#@;$\"#.contains(c);
+    if value.is_some_and(|value| value.contains(is_suspect)) {
         return Err(format!(
-            "`{name}` in the URL contains a space, a quote, `=`, `?`, `#` or `@`; separate options with `&`, or \
+            "`{name}` in the URL contains white space, a quote or one of `=?#@;$\\`; separate options with `&`, or \
              percent-encode the character"
         ));
     }
@@ -124,10 +127,14 @@ mod tests {
 
     #[test]
     fn names_the_problem_without_the_value() {
+        assert!(
+            Choices::default().take_from("etcd://a/b&key_prefix=c").unwrap_err().contains("no `?`")
+        );
         for (query, problem) in [
             ("key_prefix", "needs `=`"),
             ("key_prefix=hunter2?replicas=1", "separate options with `&`"),
-            ("key_prefix=hunter2 # a comment", "contains a space"),
+            ("key_prefix=hunter2 # a comment", "white space"),
+            ("key_prefix=hunter2\r&replicas=1", "white space"),
             ("key_prefix=hunter2%FF", "UTF-8"),
             ("replicas=hunter2", "a whole number"),
             ("allow_eviction=hunter2", "`true` or `false`"),
