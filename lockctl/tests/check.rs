@@ -101,7 +101,9 @@ async fn passes<B: Backend>(unsupported: &[&str]) {
         report.assert_failed(0, &[]);
         assert_eq!(report.with("unsupported"), unsupported, "{report:#?}");
         assert_eq!(report.with("ok").len(), ROWS.len() - unsupported.len(), "{report:#?}");
-        assert_eq!(report.count_messages("survive a crash"), 1, "{report:#?}");
+        // A crash is either named as unchecked, or has a row.
+        let rows = usize::from(report.rows.contains_key("crash"));
+        assert_eq!(report.count_messages("survive a crash") + rows, 1, "{report:#?}");
     }
     store.check().await;
     let locks = unprefixed().timeout(PATIENCE).key_prefix(B::KEY_PREFIX);
@@ -196,6 +198,16 @@ async fn says_what_a_crash_or_a_failover_would_lose() {
         assert!(expected.iter().all(|row| report.count_messages(row) == 0), "{report:#?}");
     }))
     .await;
+}
+
+#[tokio::test]
+async fn passes_without_persistence_and_says_what_is_refused() {
+    let redis = Server::start().await;
+    let report = check_with(&redis.url(), &["--allow-no-persistence=false"]).await;
+    report.assert_failed(0, &[]);
+    assert_eq!(report.with("warning"), ["once", "replay"], "{report:#?}");
+    assert!(report.detail("once").contains("calls with `once` are refused"), "{report:#?}");
+    assert!(report.detail("crash").contains("managed.md"), "{report:#?}");
 }
 
 /// Returns all permissions that the page on Redis lists for one server.

@@ -311,10 +311,6 @@ async fn refuses_once_on_a_server_without_persistence() {
     assert!(code == Some(69) && output.contains("`--allow-no-persistence`"), "{output}");
     assert!(!output.lines().any(|line| line == "ran"), "{output}");
     assert_eq!(bare(&url, &[], "run --key k -- echo ran").await, (Some(0), "ran".to_owned()));
-
-    let (code, output) = bare(&url, &[], "check").await;
-    let row = output.lines().find(|line| line.starts_with("once")).expect(&output);
-    assert!(code == Some(0) && row.contains("calls with `once` are refused"), "{output}");
 }
 
 #[tokio::test]
@@ -325,7 +321,7 @@ async fn needs_only_the_url() {
     assert_eq!(bare(&url, &[], "run --key k --once 1h -- true").await.0, Some(0));
     let by_flag = bare(&redis.url(), &[], "records --prefix lock:").await.1;
     let first_words = |text: &str| -> Vec<String> {
-        text.lines().map(|line| line.split(' ').next().unwrap().to_owned()).collect()
+        text.lines().map(|line| line.split_whitespace().next().unwrap().to_owned()).collect()
     };
     assert!(first_words(&by_flag).iter().any(|key| key.ends_with('k')), "{by_flag}");
     assert_eq!(first_words(&bare(&url, &[], "records").await.1), first_words(&by_flag));

@@ -40,7 +40,8 @@ fn jobs(redis: &Server, folder: &Path) -> Vec<Command> {
 
 #[tokio::test]
 async fn runs_each_job_of_the_readme_on_one_of_three_hosts() {
-    let (redis, folder) = (Server::start().await, tempfile::tempdir().unwrap());
+    let redis = Server::builder().config("appendonly yes").start().await;
+    let folder = tempfile::tempdir().unwrap();
     run(&mut redis.connection().await, "ACL SETUSER app on >p#ss ~* &* +@all").await;
     symlink(env!("CARGO_BIN_EXE_lockctl"), folder.path().join("lockctl")).unwrap();
     for name in ["sync-stock", "send-report", "prune", "dump"] {

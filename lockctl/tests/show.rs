@@ -92,12 +92,14 @@ async fn writes_a_manual_page_for_each_command() {
         let page = folder.path().join(format!("lockctl-{command}.1"));
         let page = std::fs::read_to_string(page).expect(command).replace("\\-", "-");
         let (_, help) = output(&redis, &[command, "-h"]).await;
-        let words = help.iter().filter_map(|line| line.split_whitespace().next());
+        let words = help.iter().filter_map(|line| line.trim().split([' ', '[']).next());
         for option in words.filter(|word| word.starts_with("--")) {
             assert!(page.contains(option), "the page of `{command}` lacks {option}");
         }
     }
-    assert!(!folder.path().join("lockctl-exec.1").exists());
+    for hidden in ["lockctl-exec.1", "lockctl-kill-orphans.1"] {
+        assert!(!folder.path().join(hidden).exists());
+    }
 }
 
 #[tokio::test]

@@ -74,19 +74,20 @@ async fn begin_when_redis_is_mended() {
 }
 
 #[tokio::test]
-async fn run_without_the_permission_for_values() {
+async fn do_no_run_without_the_permission_for_values() {
     let (redis, etcd) = tokio::join!(Server::start(), Restricted::<Etcd>::start());
     let keys = "~sync* ~{sync* ~lock-runtime:fence:* ~lock-runtime:done:*";
     run(&mut redis.connection().await, &format!("ACL SETUSER app on >pass {keys} &* +@all")).await;
     for url in [redis.url_as("app", "pass"), etcd.url()] {
         let locks = builder().connect(url).await.unwrap();
         assert!(locks.record_value("sync#begun").await.is_err());
-        let (report, mut runs) = unbounded_channel();
-        spawn(locks.job("sync").every(SECOND, async move |run| report.send(run.due())));
+        let (report, mut events) = unbounded_channel();
+        let fail = report.clone();
+        let job = locks.job("sync").on_failure(move |_, _| fail.send("failed").unwrap());
+        spawn(job.every(SECOND, async move |_| report.send("ran")));
         for _ in 0..2 {
-            timeout(LIMIT, runs.recv()).await.expect("the job runs").expect("the job goes on");
+            assert_eq!(timeout(LIMIT, events.recv()).await.unwrap(), Some("failed"));
         }
-        assert!(locks.record("sync#begun").await.unwrap().is_none());
     }
 }
 

@@ -91,9 +91,9 @@ impl LockGuard {
     async fn record_and_release(&mut self, record: Record) -> Result<(), LockError> {
         let held = self.check_held();
         let key = self.key();
-        let in_transaction = self.lease.token_if_recorded_in_transaction();
+        let transaction_token = self.lease.token_if_recorded_in_transaction();
         let write =
-            reconnect::write_owed_record(self.manager.store(), key, &record, in_transaction);
+            reconnect::write_owed_record(self.manager.store(), key, &record, transaction_token);
         if let Err(source) = self.keep_while_polled(write).await {
             self.lease.report_failed_release(&source, &self.manager.store_name());
             return held.and(Err(self.manager.unavailable(

@@ -33,6 +33,8 @@ impl Event {
 impl Capture {
     /// Starts to record events, including those of the lock's own threads.
     pub(crate) fn install() -> Self {
+        // The tests find events by their keys. With masked values, one that expects no event could not fail.
+        lock_runtime::show_keys();
         let capture = Self::default();
         let subscriber = tracing_subscriber::registry().with(capture.clone());
         tracing::subscriber::set_global_default(subscriber)

@@ -19,8 +19,8 @@ use lock_runtime::LockManager;
 const HOUR: Duration = Duration::from_secs(3_600);
 
 fn start_jobs(locks: &LockManager, shop: &Shop) -> anyhow::Result<()> {
-    // At each full hour.
-    let job = locks.job("sync").max_hold(HOUR / 6);
+    // At each full hour. A sync is safe to repeat, so another instance may try it after a failure.
+    let job = locks.job("sync").max_hold(HOUR / 6).repeat_failed_runs();
     let state = shop.clone();
     tokio::spawn(job.every(HOUR, async move |run| sync_stock(&state, run.due()).await));
 

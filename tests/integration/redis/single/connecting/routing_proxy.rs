@@ -18,10 +18,15 @@ use crate::support::{
 /// The reply to `HELLO` of a server without shards.
 const STANDALONE: &str = "%3\r\n+server\r\n+redis\r\n+id\r\n:7\r\n+mode\r\n+standalone";
 
+/// Such a proxy does not forward `INFO`, so it hides the eviction policy.
+fn behind_proxy() -> lock_runtime::Builder {
+    unprefixed().allow_eviction(true)
+}
+
 #[tokio::test]
 async fn works_behind_a_proxy_that_routes_by_key() {
     let (server, proxy) = (Server::start().await, Arc::<RoutingProxy>::default());
-    let locks = unprefixed().connect(proxy.start(&[&server]).await).await.unwrap();
+    let locks = behind_proxy().connect(proxy.start(&[&server]).await).await.unwrap();
     let guard = locks.lock("k").ttl(RENEWED_TTL).fenced().await.unwrap();
     assert!(locks.lock("k").await.unwrap_err().is_busy());
     let waiter = tokio::spawn(locks.lock("k").wait(LONG).into_future());
@@ -36,7 +41,7 @@ async fn works_behind_a_proxy_that_routes_by_key() {
 async fn reports_a_proxy_without_scripts_at_start() {
     let (server, proxy) = (Server::start().await, Arc::<RoutingProxy>::default());
     proxy.refuses_scripts.store(true, Ordering::Relaxed);
-    let error = unprefixed().connect(proxy.start(&[&server]).await).await.unwrap_err();
+    let error = behind_proxy().connect(proxy.start(&[&server]).await).await.unwrap_err();
     assert!(error.to_string().contains("unsupported command 'EVAL'"), "{error}");
 }
 
@@ -44,7 +49,7 @@ async fn reports_a_proxy_without_scripts_at_start() {
 #[tokio::test]
 async fn repeats_no_script_that_a_proxy_refuses() {
     let (server, proxy) = (Server::start().await, Arc::<RoutingProxy>::default());
-    let locks = unprefixed().connect(proxy.start(&[&server]).await).await.unwrap();
+    let locks = behind_proxy().connect(proxy.start(&[&server]).await).await.unwrap();
     proxy.refuses_scripts.store(true, Ordering::Relaxed);
     let before = proxy.scripts.load(Ordering::Relaxed);
     let calls = (0..5).map(|n| fails_at_once(locks.lock(format!("k{n}")).fenced()));
@@ -59,7 +64,7 @@ async fn repeats_no_script_that_a_proxy_refuses() {
 /// Holds locks on two shards beyond their ttl, and releases them together.
 async fn assert_keeps_leases(proxy: RoutingProxy) {
     let (one, other) = tokio::join!(Server::start(), Server::start());
-    let locks = unprefixed()
+    let locks = behind_proxy()
         .timeout(SHORTLY)
         .connect(Arc::new(proxy).start(&[&one, &other]).await)
         .await
@@ -95,7 +100,7 @@ async fn finds_records_behind_a_proxy_that_denies_its_shards() {
     let (one, other) = tokio::join!(Server::start(), Server::start());
     let proxy = RoutingProxy { imitates: Some(("HELLO", STANDALONE)), ..RoutingProxy::default() };
     let url = Arc::new(proxy).start(&[&one, &other]).await;
-    let locks = unprefixed().timeout(SHORTLY).connect(url).await.unwrap();
+    let locks = behind_proxy().timeout(SHORTLY).connect(url).await.unwrap();
     let mut shards = [one.connection().await, other.connection().await];
     for number in 0..12 {
         let key = format!("k{number}");
@@ -119,7 +124,7 @@ async fn connects_to_a_proxy_that_calls_itself_a_cluster() {
     let imitates = Some(("INFO", "$37\r\nredis_mode:cluster\r\ncluster_enabled:1"));
     let proxy = Arc::new(RoutingProxy { imitates, ..RoutingProxy::default() });
     let server = Server::start().await;
-    let locks = unprefixed().connect(proxy.start(&[&server]).await).await.unwrap();
+    let locks = behind_proxy().connect(proxy.start(&[&server]).await).await.unwrap();
     let guard = locks.lock("k").await.unwrap();
     assert!(locks.holder("k").await.unwrap().is_some());
     guard.release().await.unwrap();
@@ -130,7 +135,7 @@ async fn reports_a_proxy_that_needs_literal_keys_at_start() {
     let proxy = Arc::new(RoutingProxy { needs_literal_keys: true, ..RoutingProxy::default() });
     let server = Server::start().await;
     let url = proxy.start(&[&server]).await;
-    let error = unprefixed().connect(&*url).await.unwrap_err();
+    let error = behind_proxy().connect(&*url).await.unwrap_err();
     assert!(error.to_string().contains("bad lua script"), "{error}");
 }
 
@@ -139,7 +144,7 @@ async fn names_the_command_at_which_twemproxy_disconnects() {
     let server = Server::start().await;
     let proxy = Twemproxy::start(&server).await;
     for (options, command) in [("", "`HELLO`"), ("?protocol=resp2", "`CLIENT`")] {
-        let error = unprefixed().connect(proxy.url() + options).await.unwrap_err().to_string();
+        let error = behind_proxy().connect(proxy.url() + options).await.unwrap_err().to_string();
         assert!(error.contains(command) && error.contains("twemproxy"), "{error}");
     }
 }
