@@ -140,7 +140,8 @@ async fn run_operations(client: Arc<Client>, choose: Choose, mut random: Rng) {
     while !client.is_stopped() {
         let operation = choose(&client, &mut random);
         // A forgotten guard outlives a cancelled task, which could not record the end of the hold.
-        let cancels = operation.usage != Usage::Forget && random.u8(..10) == 0;
+        let one_in = if operation.usage == Usage::Nested { 2 } else { 10 };
+        let cancels = operation.usage != Usage::Forget && random.u8(..one_in) == 0;
         let limit = if cancels { millis(random.u64(..500)) } else { Duration::MAX };
 
         let attempts: Vec<_> = operation.parts().map(|part| (part.attempt, part.key)).collect();

@@ -46,6 +46,9 @@ pub(crate) struct Operation {
 pub(crate) enum Usage {
     /// The attribute.
     Attribute,
+    /// A guard around a call with `on_cancel = "finish"`. If the operation is cancelled, that body has to keep the guard's
+    /// lock.
+    Nested,
     /// A guard that is released.
     Guard,
     /// The same without a fence, and therefore without the counter.
@@ -69,7 +72,8 @@ impl Operation {
     pub(crate) fn plain(client: &Arc<Client>, random: &mut Rng) -> Self {
         let usage = match random.u8(..40) {
             0 => Usage::Forget,
-            1..14 => Usage::Attribute,
+            1..10 => Usage::Attribute,
+            10..14 => Usage::Nested,
             14..25 => Usage::Guard,
             25 => Usage::Kept,
             26 => Usage::Unrenewed,
@@ -138,6 +142,11 @@ impl Operation {
         let request = request.ttl(*TTL).wait(self.wait);
         match self.usage {
             Usage::Attribute => self.locked().await,
+            Usage::Nested => {
+                let guard = request.fenced().await?;
+                guard.run(self.finishing(guard.lease())).await??;
+                guard.release().await
+            }
             Usage::Guard | Usage::Unfenced | Usage::Hot | Usage::Kept | Usage::Unrenewed => {
                 let request = match self.usage {
                     Usage::Guard => request.fenced(),
@@ -171,6 +180,19 @@ impl Operation {
     )]
     async fn locked(&self) -> Result<(), LockError> {
         self.body(&lease).await;
+        Ok(())
+    }
+
+    /// Works under the `outer` lock. Its own lock is free, because no other operation has its attempt.
+    #[redis_lock(
+        key = "torture-step:<self.attempt:?>",
+        ttl = *TTL,
+        max_hold = "1m",
+        manager = self.client.locks,
+        on_cancel = "finish"
+    )]
+    async fn finishing(self, outer: Lease) -> Result<(), LockError> {
+        self.body(&outer).await;
         Ok(())
     }
 

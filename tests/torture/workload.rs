@@ -380,12 +380,7 @@ pub(crate) async fn watch_call<T>(
 /// Connects a manager with the default settings, and records if that fails or hangs.
 pub(crate) async fn connect(url: &str, log: &Log) -> Option<LockManager> {
     watch_call(log, Call::Connect, async {
-        Ok(LockManager::builder()
-            .key_prefix("")
-            .allow_no_persistence(true)
-            .replicas(0)
-            .connect(url)
-            .await?)
+        Ok(LockManager::builder().key_prefix("").replicas(0).connect(url).await?)
     })
     .await
 }
