@@ -90,8 +90,7 @@ fn config(options: &Options, newest_epoch: watch::Receiver<Epoch>) -> Config {
     Config {
         limits,
         replication: Replication::to(options.choices.replicas.unwrap_or(0), limits),
-        allows_eviction: options.choices.allows_eviction(),
-        allows_no_persistence: options.choices.allows_no_persistence(),
+        choices: options.choices.clone(),
         approvals: Approvals::default(),
         is_cluster: false,
         names_in_url: Vec::new(),

@@ -48,11 +48,11 @@ impl Choices {
             let (name, value) = option.split_once('=').unzip();
             match name.unwrap_or(option) {
                 name @ "key_prefix" => {
-                    choose(&mut self.key_prefix, name, value, "a text in UTF-8")?
+                    choose(&mut self.key_prefix, name, value, "a text in UTF-8")?;
                 }
                 name @ "replicas" => choose(&mut self.replicas, name, value, "a whole number")?,
                 name @ "allow_eviction" => {
-                    choose(&mut self.allow_eviction, name, value, "`true` or `false`")?
+                    choose(&mut self.allow_eviction, name, value, "`true` or `false`")?;
                 }
                 name @ "allow_no_persistence" => {
                     choose(&mut self.allow_no_persistence, name, value, "`true` or `false`")?;

@@ -141,7 +141,7 @@ fn check_role(info: &Value, role: Role) -> Result<(), StoreError> {
 /// Fails if the server deletes keys when it is full. Locks and records expire, so every such policy applies to them.
 fn check_eviction(info: &Value, connection: &Connection) -> Result<(), StoreError> {
     let problem = match info_field(info, "maxmemory_policy") {
-        _ if connection.state().config.allows_eviction => return Ok(()),
+        _ if connection.state().config.choices.allows_eviction() => return Ok(()),
         None => "the server does not show whether it evicts locks and records, which would repeat finished work; \
                  grant `+info` to this user"
             .to_owned(),
@@ -168,7 +168,9 @@ fn is_volatile(info: &Value) -> bool {
 /// Fails if a crash of the server would lose the records of `once`, unless the application accepts that.
 pub(crate) async fn check_persistence(connection: &Connection) -> Result<(), StoreError> {
     let was_volatile = &connection.state().approval.is_volatile;
-    if connection.state().config.allows_no_persistence || !was_volatile.load(Ordering::Relaxed) {
+    if connection.state().config.choices.allows_no_persistence()
+        || !was_volatile.load(Ordering::Relaxed)
+    {
         return Ok(());
     }
     // Asked again, because an operator may have mended the server, or its replica may have started after the application.

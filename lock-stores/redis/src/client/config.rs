@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
-use contract::internal::{Credentials, Throttle, lock};
+use contract::internal::{Choices, Credentials, Throttle, lock};
 use tokio::sync::{Notify, watch};
 use transport::{Latency, Limits, SingleFlight};
 
@@ -16,10 +16,8 @@ use super::replication::Replication;
 pub(crate) struct Config {
     pub(crate) limits: Limits,
     pub(crate) replication: Replication,
-    /// Whether the application accepts servers that may evict locks.
-    pub(crate) allows_eviction: bool,
-    /// Whether the application accepts servers that lose the records of `once` in a crash.
-    pub(crate) allows_no_persistence: bool,
+    /// The risks that the application accepts.
+    pub(crate) choices: Choices,
     pub(crate) approvals: Approvals,
     /// Whether the URL is that of a cluster, so that requests follow redirections.
     pub(crate) is_cluster: bool,
