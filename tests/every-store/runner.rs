@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-use every_store::{Backend, Store, UnderTest, builder, is_exception, unprefixed};
+use every_store::{Backend, Store, UnderTest, builder, is_exception};
 use futures_util::{StreamExt as _, stream};
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
@@ -48,7 +48,7 @@ pub(crate) async fn run_all<B: Backend>(Cases { mut side_by_side, mut last }: Ca
 pub(crate) async fn run_alone<B: Backend>(case: Case) {
     assert!(!is_exception::<B>(case.name), "a test of its own cannot be an exception");
     // A burst has to get through with the default timeout.
-    let store = UnderTest { backend: B::start().await, builder: unprefixed() };
+    let store = UnderTest { backend: B::start().await, builder: every_store::unprefixed() };
     (case.run)(&store).await;
     store.check().await;
 }
