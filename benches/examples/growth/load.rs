@@ -30,7 +30,11 @@ pub(crate) struct Store {
 
 impl Store {
     pub(crate) async fn connect(url: String) -> Result<Self> {
-        let locks = LockManager::builder().key_prefix(PREFIX).allow_no_persistence(true).connect(&url).await?;
+        let locks = LockManager::builder()
+            .key_prefix(PREFIX)
+            .allow_no_persistence(true)
+            .connect(&url)
+            .await?;
         // The first call loads scripts or plans statements. That cost is the same at both sizes, and would hide growth.
         locks.lock(BUSY).await?.release().await?;
         Ok(Self { url, locks })

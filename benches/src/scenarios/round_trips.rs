@@ -114,8 +114,12 @@ enum Shape {
 impl Workload {
     /// Returns the median seconds of each shape.
     pub(super) async fn run(self, worker: &Worker, url: &str) -> Result<Vec<Option<f64>>> {
-        let locks =
-            LockManager::builder().key_prefix("").allow_no_persistence(true).replicas(self.replicas).connect(url).await?;
+        let locks = LockManager::builder()
+            .key_prefix("")
+            .allow_no_persistence(true)
+            .replicas(self.replicas)
+            .connect(url)
+            .await?;
         Shape::Keys(16).call(&locks, "warm-up").await?;
         worker.begin().await?;
         let mut medians = Vec::new();

@@ -84,6 +84,7 @@ async fn compiles_no_statement_when_nested_loops_are_off() {
         let guard = request.await.unwrap();
         assert!(locks.lock("k").wait(ms(50)).await.unwrap_err().is_busy());
         assert_eq!(locks.list("").await.unwrap().len(), 1);
+        assert!(locks.inspect("k").await.unwrap().is_some());
         guard.release().await.unwrap();
     }
     run_once(&locks, "k").await.unwrap();

@@ -185,12 +185,13 @@ async fn takes_one_round_trip_for_a_batch() {
     let store = lock_runtime_postgres::open(&relay.url_as("postgres:pw"), &options).unwrap();
     store.verify().await.unwrap();
     let locks = connect(server.url()).await;
-    let _held = locks.lock("k").await.unwrap();
+    let _held = locks.lock("k").permits(2).await.unwrap();
     let (keys, before) = (["k", "invalid\0", "k", "free"].map(Key::from), relay.round_trips());
 
-    let holders = join_all(keys.iter().map(|key| store.holder(key))).await;
+    // Each of these look-ups has a statement of its own.
+    let members = join_all(keys.iter().map(|key| store.members(key))).await;
 
-    let are_held: Vec<_> = holders.into_iter().map(|holder| holder.unwrap().is_some()).collect();
+    let are_held: Vec<_> = members.into_iter().map(|all| !all.unwrap().is_empty()).collect();
     assert_eq!(are_held, [true, false, true, false]);
     assert_eq!((relay.round_trips() - before, relay.sent_ahead()), (1, 0));
 }
