@@ -99,7 +99,7 @@ pub const HOLD: &str = statement::HOLD;
 /// # Errors
 ///
 /// - [`LockError::Lost`] when the lock is no longer held.
-/// - [`LockError::Unavailable`] when the database did not reply. Its source is [`StoreError::Refused`] if the
+/// - [`LockError::Unavailable`] when the database did not reply. Its source is [`Refused`](crate::store::StoreError::Refused) if the
 ///   transaction is read-only, or its role lacks a privilege.
 /// - [`LockError::InvalidOption`] for a lease with `permits` or `shared`, which does not exclude other holders. The
 ///   same for a lock in another store, and for a transaction in a database without the schema `lock_runtime`.
