@@ -56,15 +56,15 @@ impl KeyParts {
 
     fn add(mut self, name: &str, value: fmt::Arguments<'_>, push: fn(&mut String, &str)) -> Self {
         let start = self.key.len();
-        let mut writer = Value { key: &mut self.key, bytes: 0, chars: 0, push };
+        let mut writer = Value { key: &mut self.key, bytes: 0, push };
         let written = writer.write_fmt(value);
-        let Value { bytes, chars, .. } = writer;
+        let bytes = writer.bytes;
         let problem = match written {
             _ if bytes > MAX_VALUE => Problem::TooLong,
             Err(_) => Problem::Unformatted,
             // An empty value is usually a missing id, and all such calls would share one lock.
             Ok(()) if self.key.len() == start => Problem::Empty,
-            Ok(()) => return self.examine_value(start, chars),
+            Ok(()) => return self.examine_value(start, bytes),
         };
         // Errors quote the key: a rejected value appears there as its placeholder.
         self.key.truncate(start);
@@ -76,10 +76,10 @@ impl KeyParts {
         self
     }
 
-    /// Notes whether the value from the byte `start` on is missing, and masks it.
-    fn examine_value(mut self, start: usize, chars: usize) -> Self {
+    /// Notes whether the value from the byte `start` on is missing, and masks it. It had `bytes` before escaping.
+    fn examine_value(mut self, start: usize, bytes: usize) -> Self {
         let value = &self.key[start..];
-        if let Some(end) = shown_end(value, chars) {
+        if let Some(end) = shown_end(value, value.len() - bytes) {
             if NO_VALUE.contains(&value) {
                 self.flaw.get_or_insert(Flaw::NoValue);
             }
@@ -122,7 +122,6 @@ pub fn escape(key: &mut String, c: char) {
 struct Value<'a> {
     key: &'a mut String,
     bytes: usize,
-    chars: usize,
     push: fn(&mut String, &str),
 }
 
@@ -132,7 +131,6 @@ impl fmt::Write for Value<'_> {
         if self.bytes > MAX_VALUE {
             return Err(fmt::Error);
         }
-        self.chars += text.chars().count();
         (self.push)(self.key, text);
         Ok(())
     }

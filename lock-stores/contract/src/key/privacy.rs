@@ -88,13 +88,14 @@ impl Key {
     }
 }
 
-/// Returns the end of an escaped value that may be shown after a `…`, or `None` if all of it may be shown. `length` is the
-/// number of its characters before escaping.
-pub(super) fn shown_end(value: &str, length: usize) -> Option<&str> {
+/// Returns the end of an escaped value that may be shown after a `…`, or `None` if all of it may be shown. Escaping has
+/// `added` this many characters, which must not make a short value count as long.
+pub(super) fn shown_end(value: &str, added: usize) -> Option<&str> {
     let digits = value.strip_prefix('-').unwrap_or(value);
     if digits.len() <= MAX_DIGITS && digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let start = value.char_indices().nth_back(SHOWN_END - 1).filter(|_| length >= LONG_VALUE);
+    let is_long = value.chars().count() >= LONG_VALUE + added;
+    let start = value.char_indices().nth_back(SHOWN_END - 1).filter(|_| is_long);
     Some(start.map_or("", |(start, _)| &value[start..]))
 }
