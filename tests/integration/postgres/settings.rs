@@ -93,6 +93,23 @@ async fn compiles_no_statement_when_nested_loops_are_off() {
     assert_eq!(owner.query_one(compiled, &[]).await.unwrap().get::<_, Option<&str>>(0), None);
 }
 
+/// Each look-up may wait for a row that a transaction keeps, so a large statement would outlast the timeout.
+#[tokio::test]
+async fn lists_in_statements_of_a_few_locks() {
+    let server = Postgres::start_with(&["shared_preload_libraries=pg_stat_statements"]).await;
+    let locks = LockManager::builder().timeout(PATIENCE).connect(server.url()).await.unwrap();
+    let owner = client(&server.url()).await;
+    let fill = "CREATE EXTENSION pg_stat_statements; INSERT INTO lock_runtime.lease (key, token, expires_at) \
+                SELECT n, n, now() + '1 hour' FROM generate_series(1, 640) AS n";
+    owner.batch_execute(fill).await.unwrap();
+
+    assert_eq!(locks.list("").await.unwrap().len(), 640);
+
+    let calls = "SELECT sum(calls)::bigint FROM pg_stat_statements WHERE query LIKE 'SELECT claimant%inspect(%'";
+    let calls = count(&owner, calls).await;
+    assert!((40..640).contains(&calls), "{calls}");
+}
+
 #[tokio::test]
 async fn leaves_no_subscription_on_pooled_connections() {
     let server = Postgres::start().await;
