@@ -78,12 +78,18 @@ async fn loses_a_lock_whose_node_is_deleted() {
 
 #[tokio::test]
 async fn loses_a_lock_at_once_when_its_session_is_closed() {
-    let (zookeeper, locks, client) = setup().await;
+    let zookeeper = ZooKeeper::start(1).await;
+    let proxy = Proxy::start(zookeeper.addr(0));
+    let locks = connect(format!("zookeeper://{}", proxy.addr())).await;
+    let client = client(&zookeeper).await;
     let guard = locks.lock("k").ttl(LONG_TTL).await.unwrap();
     let node = format!("{DIRECTORY}/{}", nodes(&client).await.remove(0));
     let session = client.check_stat(&node).await.unwrap().unwrap().ephemeral_owner;
+    // Otherwise, the manager may take its session back again and again, until a routine renewal shows the loss.
+    proxy.refuse();
     zookeeper.close_session(session).await;
-    // The next refresh of the session would show the loss after twenty seconds.
+    proxy.accept();
+    // The next renewal would show the loss only after two minutes.
     assert_eq!(timeout(PATIENCE / 2, guard.lost()).await.unwrap(), LossCause::Taken);
     take_turn(locks.lock("k").ttl(LONG_TTL)).await;
 }
