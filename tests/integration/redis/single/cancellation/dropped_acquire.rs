@@ -48,6 +48,9 @@ async fn releases_a_lock_whose_reply_was_lost() {
     assert!(redis.exists("orphan:64").await.unwrap(), "it cannot be released yet");
     proxy.both_ways(Mode::Pass);
     wait_until_absent(&mut redis, "orphan:64", SHORTLY).await;
+    // A handshake that has begun during the loss still fails, and so would a call that joins it.
+    let is_connected = async || locks.holder("orphan:64").await.is_ok();
+    harness::eventually("the manager is connected", SHORTLY, is_connected).await;
     run(&locks, 64, &runs).await.unwrap();
 }
 
