@@ -142,6 +142,8 @@ fn check_role(info: &Value, role: Role) -> Result<(), StoreError> {
 fn check_eviction(info: &Value, connection: &Connection) -> Result<(), StoreError> {
     let problem = match info_field(info, "maxmemory_policy") {
         _ if connection.state().config.choices.allows_eviction() => return Ok(()),
+        // Kvrocks has no policy, because it keeps its data on disk, and refuses writes when that is full.
+        None if info_field(info, "kvrocks_version").is_some() => return Ok(()),
         None => "the server does not show whether it evicts locks and records, which would repeat finished work; \
                  grant `+info` to this user"
             .to_owned(),
