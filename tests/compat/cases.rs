@@ -17,7 +17,7 @@ macro_rules! stores {
             #[tokio::test]
             #[ignore = "nightly: 10,000 transfers, and deliveries a minute apart"]
             async fn nightly_serves_large_crowds() {
-                let store = <every_store::backends::$backend as every_store::Backend>::start().await;
+                let store = crate::process::start_store::<every_store::backends::$backend>().await;
                 tokio::join!(super::run_opposite_transfers(&store), super::handle_an_event_once(&store));
             }
         }

@@ -20,11 +20,7 @@ macro_rules! stores {
         #[tokio::test]
         #[ignore = "needs a release: run `.ci/compat`"]
         async fn $test() {
-            let store = backends::$backend::start().await;
-            // The peers share their source, and the release has no `allow_no_persistence`.
-            if store.servers().layout() == harness::Layout::Redis {
-                harness::run_on_all(store.servers().redis(), "CONFIG SET appendonly yes").await;
-            }
+            let store = process::start_store::<backends::$backend>().await;
             let url = store.restrict().await;
             check_all::<backends::$backend>(&url).await;
             // Groups, records and values may have keys that the permissions for plain locks do not cover.

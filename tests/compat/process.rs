@@ -4,11 +4,22 @@ use std::env;
 use std::process::Stdio;
 use std::time::Duration;
 
+use every_store::Backend;
+use harness::Layout;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::time::timeout;
 
 const LIMIT: Duration = Duration::from_secs(60);
+
+/// Starts a store on which peers may use `once`. They cannot call `allow_no_persistence`, because the release lacks it.
+pub(crate) async fn start_store<B: Backend>() -> B {
+    let store = B::start().await;
+    if store.servers().layout() == Layout::Redis {
+        harness::run_on_all(store.servers().redis(), "CONFIG SET appendonly yes").await;
+    }
+    store
+}
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Version {
