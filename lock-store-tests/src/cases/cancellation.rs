@@ -42,15 +42,14 @@ pub async fn leaves_nothing_of_a_dropped_member(store: &dyn Fixture) {
 /// Drops deliveries at every poll. Only a success leaves a record, and does so before the next delivery begins.
 pub async fn records_a_dropped_call_only_after_a_success(store: &dyn Fixture) {
     let (key, (locks, others)) = ("dropped:once", pair(store).await);
-    let deliver = |locks: &LockManager| locks.lock(key).ttl(SOON * 6).once(DAY).wait(SOON);
-    let runs = async || deliver(&others).await.unwrap().release().await.unwrap();
-    sweep(|| deliver(&locks), || others.lock(key), runs).await;
+    let once = |request: LockRequest| request.ttl(SOON * 6).once(DAY).wait(SOON);
+    let runs = async || once(others.lock(key)).await.unwrap().release().await.unwrap();
+    sweep(|| once(locks.lock(key)), || others.lock(key), runs).await;
     for polls in 0.. {
         assert!(polls < 100, "the work never ends");
-        // Under the lock, because the dropped release of the last round may still be writing the record again.
-        let guard = others.lock(key).wait(SOON).await.unwrap();
-        others.forget(key).await.unwrap();
-        guard.release().await.unwrap();
+        // A new key for each round. A write that an earlier round has abandoned may still arrive, even after the
+        // release, and would bring back a record that this round had deleted.
+        let deliver = |locks: &LockManager| once(locks.lock(format!("{key}:{polls}")));
         let (guard, duplicate) = (deliver(&locks).await.unwrap(), deliver(&others));
         guard.mark_done();
         let is_released =
