@@ -57,7 +57,8 @@ async fn passes_alone_and_with_a_rival(url: &str) {
 #[tokio::test]
 #[ignore = "needs a build for another system"]
 async fn checks_redis_from_another_system() {
-    passes_alone_and_with_a_rival(&Server::start().await.url()).await;
+    let redis = Server::start().await;
+    passes_alone_and_with_a_rival(&format!("{}?allow_no_persistence=true", redis.url())).await;
 }
 
 #[tokio::test]
