@@ -83,9 +83,6 @@ impl KeyParts {
             if NO_VALUE.contains(&value) {
                 self.flaw.get_or_insert(Flaw::NoValue);
             }
-            if self.masked.is_empty() {
-                self.masked = String::with_capacity(USUAL_KEY);
-            }
             self.masked.extend([&self.key[self.masked_until..start], "…", end]);
             self.masked_until = self.key.len();
         }

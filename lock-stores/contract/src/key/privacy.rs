@@ -95,9 +95,7 @@ pub(super) fn shown_end(value: &str, added: usize) -> Option<&str> {
     if digits.len() <= MAX_DIGITS && digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let long = LONG_VALUE + added;
-    if value.len() < long || value.chars().count() < long {
-        return Some("");
-    }
-    Some(value.char_indices().nth_back(SHOWN_END - 1).map_or("", |(start, _)| &value[start..]))
+    let is_long = value.chars().count() >= LONG_VALUE + added;
+    let start = value.char_indices().nth_back(SHOWN_END - 1).filter(|_| is_long);
+    Some(start.map_or("", |(start, _)| &value[start..]))
 }
