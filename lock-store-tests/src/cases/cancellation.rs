@@ -47,8 +47,8 @@ pub async fn records_a_dropped_call_only_after_a_success(store: &dyn Fixture) {
     sweep(|| once(locks.lock(key)), || others.lock(key), runs).await;
     for polls in 0.. {
         assert!(polls < 100, "the work never ends");
-        // A new key for each round. A write that an earlier round has abandoned may still arrive, even after the
-        // release, and would bring back a record that this round had deleted.
+        // Each round has its own key. A write that an earlier round has abandoned may still arrive, and under a shared
+        // key it could hide that this round has left no record.
         let deliver = |locks: &LockManager| once(locks.lock(format!("{key}:{polls}")));
         let (guard, duplicate) = (deliver(&locks).await.unwrap(), deliver(&others));
         guard.mark_done();
