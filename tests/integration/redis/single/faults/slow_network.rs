@@ -42,8 +42,10 @@ async fn meets_deadlines_when_replies_take_a_fifth_of_the_ttl() {
 #[tokio::test]
 async fn keeps_a_slow_connection() {
     let (_server, proxy, locks, _) = setup_with_proxy(LONG).await;
-    proxy.both_ways(Mode::Delay(ms(400)));
-    let requests = (0..4).map(|n| locks.lock(format!("f30:{n}")).ttl(RENEWED_TTL).into_future());
+    // A renewal counts as lost a quarter of a round trip after its reply was due. That margin has to exceed the half
+    // second for which a busy machine may stop this test.
+    proxy.both_ways(Mode::Delay(ms(1_400)));
+    let requests = (0..4).map(|n| locks.lock(format!("f30:{n}")).ttl(ms(14_000)).into_future());
     let guards: Vec<_> = join_all(requests).await.into_iter().map(Result::unwrap).collect();
     let lease = guards[0].lease();
     next_renewal(&lease).await; // the first slow renewal might be lost
