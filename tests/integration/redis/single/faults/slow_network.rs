@@ -50,8 +50,10 @@ async fn keeps_a_slow_connection() {
     let lease = guards[0].lease();
     next_renewal(&lease).await; // the first slow renewal might be lost
     let connections = proxy.connections();
-    next_renewal(&lease).await;
-    next_renewal(&lease).await;
+    // Opening a connection takes several round trips here, so a shorter look could miss the next one.
+    for _ in 0..5 {
+        next_renewal(&lease).await;
+    }
     assert_eq!(proxy.connections(), connections);
     assert!(guards.iter().all(|guard| !guard.is_lost()));
 }
