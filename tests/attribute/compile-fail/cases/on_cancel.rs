@@ -40,4 +40,10 @@ async fn returns_what_is_not_send() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
+#[redis_lock(key = "order:<id>", ttl = "5s", on_cancel = "finish")]
+#[redis_lock(key = "ship:<id>", ttl = "5s", once = "3d", done = Ok(0), on_cancel = "stop")]
+async fn finishes_above_a_once_that_stops(id: u64) -> Result<u64, LockError> {
+    Ok(id)
+}
+
 fn main() {}
