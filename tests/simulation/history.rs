@@ -8,6 +8,10 @@ use crate::story::{Id, Step};
 
 pub(crate) const JOB: &str = "job";
 pub(crate) const LEADER: &str = "leader";
+/// A step of a run. Its number is the Unix time of the run, times 100, plus its position.
+pub(crate) const STEP: &str = "step";
+/// How many steps a run has. Together, they take longer than a shutdown waits.
+pub(crate) const STEPS: u64 = 80;
 /// The key of a rush.
 pub(crate) const COUPON: &str = "coupon";
 
@@ -50,7 +54,7 @@ pub(crate) struct Body {
     pub(crate) keys: &'static [&'static str],
     /// How many holders the call allows.
     pub(crate) permits: u32,
-    /// With `once`: the Unix time of the run, or the number of the event. Its record has the key `<key>:<number>`.
+    /// With `once`: the Unix time of the run, or the number of the event or step. Its record has the key `<key>:<number>`.
     pub(crate) once: Option<u64>,
 }
 
@@ -64,6 +68,10 @@ pub(crate) enum Outcome {
 }
 
 impl Body {
+    pub(crate) fn step(due: u64, position: u64) -> Self {
+        Self { keys: &[STEP], permits: u32::MAX, once: Some(due * 100 + position) }
+    }
+
     pub(crate) fn record(&self) -> Option<String> {
         self.once.map(|number| format!("{}:{number}", self.keys[0]))
     }

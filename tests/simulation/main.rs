@@ -39,13 +39,18 @@ fn keeps_the_promises_of_a_job() {
 }
 
 #[test]
+fn keeps_the_promises_of_steps() {
+    check(Kind::Steps, &seeds_or(0..20));
+}
+
+#[test]
 fn keeps_the_promises_in_rushes() {
     check(Kind::Rush, &seeds_or(1..5));
 }
 
 #[test]
 fn repeats_a_seed_exactly() {
-    for kind in [Kind::Hours, Kind::Job, Kind::Rush] {
+    for kind in [Kind::Hours, Kind::Job, Kind::Steps, Kind::Rush] {
         let run = |seed| fleet::run(&Story::draw(kind, seed));
         let first = run(5);
         assert!(first.len() > 100, "{kind:?}");
@@ -63,6 +68,12 @@ fn nightly_keeps_the_promises_for_a_year() {
 #[ignore = "nightly: thousands of seeds"]
 fn nightly_keeps_the_promises_of_a_job_for_months() {
     check(Kind::Job, &seeds_or(new_seeds(Kind::Job, DAY * 90)));
+}
+
+#[test]
+#[ignore = "nightly: thousands of seeds"]
+fn nightly_keeps_the_promises_of_steps_for_a_month() {
+    check(Kind::Steps, &seeds_or(new_seeds(Kind::Steps, DAY * 30)));
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! Checks the promises of the documentation on a history. It knows the story, and nothing of the runtime.
 //!
-//! Each exception below is one that the reference admits. The promises that only a job makes are in [`job`].
+//! Each exception below is one that the reference admits. The promises that only a job makes are in [`job`] and
+//! [`steps`].
 
 mod job;
+mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -33,6 +35,7 @@ pub(crate) fn check(story: &Story, history: &[Entry]) -> Vec<Breach> {
         ("no two bodies overlap", facts.check_exclusion()),
         ("work that is done does not run again", facts.check_once()),
         ("a run that has begun is repeated", facts.check_repetition()),
+        ("each step of a run ends exactly once", facts.check_steps()),
         ("a run is made up within `catch_up`", facts.check_catch_up()),
         ("runs begin in order", facts.check_order()),
         ("a run has no more tries than the rules allow", facts.check_tries()),
@@ -303,7 +306,7 @@ impl<'a> Facts<'a> {
         if let Some(due) = self.times(calm.start..calm.end.saturating_sub(period)).find(is_lost) {
             return Err((JOB, time_of(due) + period, format!("the run of {due} does not succeed")));
         }
-        if kind == Kind::Job {
+        if !kind.has_callers() {
             return Ok(());
         }
         if leaders != 1 {

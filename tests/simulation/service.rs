@@ -13,10 +13,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::fleet::{INSTANCE, Instance};
-use crate::history::{Body, COUPON, Event, JOB, LEADER, Outcome};
+use crate::history::{Body, COUPON, Event, JOB, LEADER, Outcome, STEPS};
 use crate::link::Link;
 use crate::story::{
-    Exit, Kind, Load, MINUTE, MS, Options, PAUSE, SECOND, Settings, between, one_of,
+    DAY, Exit, Kind, Load, MINUTE, MS, Options, PAUSE, SECOND, Settings, between, one_of,
 };
 
 /// Runs until `terminated`, and then shuts down. All tasks end with this future, as they do with a process.
@@ -26,7 +26,7 @@ pub(crate) async fn main(instance: Instance, terminated: oneshot::Receiver<()>) 
     let mut tasks = JoinSet::new();
     let job = tasks
         .spawn(service.clone().watch(JOB, INSTANCE.scope(instance.clone(), service.clone().job())));
-    if instance.world.settings.kind != Kind::Job {
+    if instance.world.settings.kind.has_callers() {
         tasks.spawn(service.clone().watch(LEADER, service.clone().lead()));
         tasks.spawn(service.serve());
     }
@@ -67,7 +67,7 @@ impl Service {
 
     async fn job(self) -> Result<(), LockError> {
         let Options { ttl, once, catch_up, max_hold, uses_at, .. } = self.instance.options;
-        let Settings { period, fails_one_in, repeats_failed_runs, .. } =
+        let Settings { kind, period, fails_one_in, repeats_failed_runs, .. } =
             self.instance.world.settings;
         let service = self.clone();
         let mut job = self.locks.job(JOB).ttl(ttl).once(once).catch_up(catch_up).on_failure(
@@ -95,6 +95,9 @@ impl Service {
         let passed = unix_seconds(self.instance.wall_clock() - catch_up) / period.as_secs();
         let work = async move |run: Run| {
             let body = Body { keys: &[JOB], permits: 1, once: Some(unix_seconds(run.due())) };
+            if kind == Kind::Steps {
+                return self.take_steps(body).await;
+            }
             self.work(body, period / 2, period * 3 / 2, [12, fails_one_in]).await
         };
         if !uses_at {
@@ -102,6 +105,48 @@ impl Service {
         }
         let first = UNIX_EPOCH + Duration::from_secs((passed + 1) * period.as_secs());
         job.at(iter::successors(Some(first), |time| Some(*time + period)), work).await
+    }
+
+    /// The work of a run with steps. It retries nothing, and fails at the first error of a lock.
+    async fn take_steps(&self, run: Body) -> Result<(), WorkError> {
+        let mut running = Running::begin(self, run);
+        for position in 0..STEPS {
+            if self.take_step(Body::step(run.once.unwrap(), position)).await.is_err() {
+                running.outcome = Outcome::Failed;
+                return Err(WorkError { panics_when_shown: false });
+            }
+        }
+        running.outcome = Outcome::Succeeded;
+        Ok(())
+    }
+
+    /// Does what the attribute does with `once`. Some steps first take a lock that the step before them has just released.
+    async fn take_step(&self, step: Body) -> Result<(), LockError> {
+        let world = &self.instance.world;
+        let wait = world.draw(|rng| one_of(rng, &[Duration::ZERO, Duration::ZERO, SECOND * 20]));
+        let outer = if world.draw(fastrand::Rng::bool) {
+            Some(self.locks.lock("ledger").wait(wait).await?)
+        } else {
+            None
+        };
+        let guard = match self.locks.lock(step.record().unwrap()).once(DAY).wait(wait).await {
+            Err(error) if error.is_done() => return Ok(()),
+            granted => granted?,
+        };
+        let work = async {
+            let mut running = Running::begin(self, step);
+            sleep(world.draw(|rng| between(rng, MS * 100..MS * 400))).await;
+            running.outcome = Outcome::Succeeded;
+            guard.mark_done();
+        };
+        guard.run(work).await?;
+        for guard in iter::once(guard).chain(outer) {
+            guard
+                .release()
+                .await
+                .or_else(|error| if error.is_lost() { Err(error) } else { Ok(()) })?;
+        }
+        Ok(())
     }
 
     async fn lead(self) -> Result<(), LockError> {
@@ -146,7 +191,7 @@ impl Service {
     async fn call(self) {
         let (request, body) = self.draw_request();
         let (usual, slow, one_in) = match self.instance.world.settings.kind {
-            Kind::Hours | Kind::Job => (SECOND * 5, MINUTE, 30),
+            Kind::Hours | Kind::Job | Kind::Steps => (SECOND * 5, MINUTE, 30),
             Kind::Rush => (MS * 10, SECOND * 3, 1_500),
         };
         let call = async {

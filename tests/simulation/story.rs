@@ -26,15 +26,23 @@ pub(crate) enum Kind {
     Hours,
     /// A job alone, with so much trouble that one run often meets several kinds of it.
     Job,
+    /// A job alone, whose runs have many short steps. Its troubles are mostly deployments and short outages.
+    Steps,
     /// Hundreds of calls a second for one key.
     Rush,
 }
 
 impl Kind {
+    /// Whether the instances also have a leader and callers, beside their job.
+    pub(crate) fn has_callers(self) -> bool {
+        matches!(self, Self::Hours | Self::Rush)
+    }
+
     pub(crate) fn length(self) -> Duration {
         match self {
             Self::Hours => MINUTE * 120,
             Self::Job => MINUTE * 41,
+            Self::Steps => MINUTE * 21,
             Self::Rush => SECOND * 30,
         }
     }
@@ -44,6 +52,7 @@ impl Kind {
         match self {
             Self::Hours => MINUTE * 80,
             Self::Job => MINUTE * 24,
+            Self::Steps => MINUTE * 15,
             Self::Rush => SECOND * 18,
         }
     }
@@ -53,6 +62,7 @@ impl Kind {
         match self {
             Self::Hours => MINUTE * 98,
             Self::Job => MINUTE * 35,
+            Self::Steps => MINUTE * 18,
             Self::Rush => SECOND * 26,
         }
     }
@@ -156,19 +166,24 @@ pub(crate) fn one_of<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
 impl Story {
     pub(crate) fn draw(kind: Kind, seed: u64) -> Self {
         let mut rng = Rng::with_seed(seed);
-        let periods: &[_] =
-            if kind == Kind::Job { &[5, 20, 60, 300, 300] } else { &[60, 300, 600] };
+        let periods: &[_] = match kind {
+            Kind::Job => &[5, 20, 60, 300, 300],
+            Kind::Steps => &[60],
+            Kind::Hours | Kind::Rush => &[60, 300, 600],
+        };
         let settings = Settings {
             kind,
             period: SECOND * one_of(&mut rng, periods),
             fails_one_in: one_of(&mut rng, &[2, 12, 12]),
             latency: MS * one_of(&mut rng, &[0, 1, 3]),
-            repeats_failed_runs: rng.u8(..10) > 2,
+            // A repetition would hide that the library has made a run fail.
+            repeats_failed_runs: rng.u8(..10) > 2 && kind != Kind::Steps,
         };
         let mut author = Author { rng, settings, steps: Vec::new(), up: Vec::new(), started: 0 };
         let (instances, pause) = match kind {
             Kind::Hours => (1..5, MINUTE * 8),
             Kind::Job => (1..4, MINUTE * 2),
+            Kind::Steps => (1..4, MINUTE),
             Kind::Rush => (3..6, SECOND * 8),
         };
         for _ in 0..author.rng.usize(instances) {
@@ -202,7 +217,11 @@ impl Author {
     fn add_trouble(&mut self, mut at: Duration, pause: Duration) -> Duration {
         let victim = one_of(&mut self.rng, &self.up);
         let choices = if self.settings.kind == Kind::Job { 17 } else { 12 };
-        match self.rng.u8(..choices) {
+        let choice = match self.settings.kind {
+            Kind::Steps => one_of(&mut self.rng, &[0, 0, 0, 5, 14, 20, 20, 21, 21, 21, 21, 21, 21]),
+            _ => self.rng.u8(..choices),
+        };
+        match choice {
             // A rolling deployment.
             0 | 1 => {
                 for old in self.up.clone() {
@@ -243,13 +262,27 @@ impl Author {
                 }
             }
             // An outage begins during a run and outlasts its locks, so that a repetition races with a late record.
-            14.. => {
+            14..20 => {
                 let period = self.settings.period;
                 at = Duration::from_secs((at.as_secs() + 1).next_multiple_of(period.as_secs()))
                     + period / 10;
                 let fault = one_of(&mut self.rng, &[Fault::Down, Fault::Silent, Fault::ReadOnly]);
                 let length = between(&mut self.rng, SECOND * 30..SECOND * 45);
                 self.add_fault(at, length, None, fault);
+            }
+            // A deployment that stops an instance before it starts the next.
+            20 => {
+                self.end(at, victim, Step::Stop);
+                at += between(&mut self.rng, MS..pause / 4);
+                self.start(at);
+            }
+            // A short outage, such as a restart of the store.
+            21 => {
+                let faults = [Fault::Down, Fault::Down, Fault::Silent, Fault::LostReplies];
+                let fault = one_of(&mut self.rng, &faults);
+                let length = between(&mut self.rng, MS..SECOND * 8);
+                let target = self.rng.bool().then_some(victim);
+                self.add_fault(at, length, target, fault);
             }
             _ => {
                 let faults =

@@ -289,14 +289,14 @@ impl Facts<'_> {
     }
 
     /// Work that reaches `max_hold` has failed too.
-    fn has_failed(&self, it: &Try) -> bool {
+    pub(super) fn has_failed(&self, it: &Try) -> bool {
         let reaches = |limit| it.time.start + limit <= it.time.end + SECOND / 20;
         it.outcome == Outcome::Failed
             || it.outcome == Outcome::Stopped
                 && self.instances[it.instance].0.max_hold.is_some_and(reaches)
     }
 
-    fn is_stopped_by_program(&self, it: &Try) -> bool {
+    pub(super) fn is_stopped_by_program(&self, it: &Try) -> bool {
         !self.crashed.contains(&it.instance) && self.instances[it.instance].1.end <= it.time.end
     }
 
