@@ -1,5 +1,5 @@
 //! A layered service with exact books. Handlers and a job call the same steps, in [`service`], and each step happens once
-//! for each order, although clients hang up, repeat their requests, and instances are replaced.
+//! for each order, although clients hang up, repeat their requests, instances are replaced, and the store restarts.
 //!
 //! Start it twice with the same Redis or PostgreSQL, and send both the same order:
 //!

@@ -1,4 +1,4 @@
-//! Two instances with impatient clients, of which one is replaced in the middle of its work.
+//! Two instances with impatient clients, of which one is replaced in the middle of its work. Then the store restarts.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,11 +7,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use harness::{Child, Postgres, Server, Signal, eventually};
 use reqwest::{Client, Method};
+use tokio::time::sleep;
 
 use crate::support::{LIMIT, end, start};
 
 /// The orders of one wave of clients.
 const WAVE: u32 = 20;
+/// For how long the store is down.
+const OUTAGE: Duration = Duration::from_secs(2);
 
 async fn start_instance(lock_url: &str, books: &Path) -> (Child, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_fulfilment"));
@@ -38,7 +41,7 @@ async fn order(client: &Client, urls: [&str; 2], id: u32) {
     }
 }
 
-async fn keeps_exact_books(lock_url: &str) {
+async fn keeps_exact_books(lock_url: &str, restart_store: impl Future<Output = ()>) {
     let (folder, client) = (tempfile::tempdir().unwrap(), Client::new());
     let books = folder.path().join("books.db");
     let (old, old_url) = start_instance(lock_url, &books).await;
@@ -49,23 +52,31 @@ async fn keeps_exact_books(lock_url: &str) {
     };
 
     wave(&old_url, 0).await;
-    let replace = async {
+    let until_begun = async |wave: u32| {
         let has_begun =
-            async || !steps(&client, Method::GET, &second_url, WAVE + 2).await.is_empty();
-        eventually("a step of the second wave has begun", LIMIT, has_begun).await;
+            async || !steps(&client, Method::GET, &second_url, wave * WAVE + 2).await.is_empty();
+        eventually("a step of the wave has begun", LIMIT, has_begun).await;
+    };
+    let replace = async {
+        until_begun(1).await;
         end(&old, Signal::TERM).await;
         start_instance(lock_url, &books).await
     };
     let ((), (_new, new_url)) = tokio::join!(wave(&old_url, 1), replace);
-    wave(&new_url, 2).await;
+    let restart = async {
+        until_begun(2).await;
+        restart_store.await;
+    };
+    tokio::join!(wave(&new_url, 2), restart);
+    wave(&new_url, 3).await;
 
-    for id in 0..3 * WAVE {
+    for id in 0..4 * WAVE {
         let booked = async || steps(&client, Method::GET, &new_url, id).await.join(" ");
         let is_closed = |steps: String| steps.contains("shipped") || steps.contains("cancelled");
         eventually("the order is closed", LIMIT, async || is_closed(booked().await)).await;
     }
     // A patient repetition waits for any step that is still running.
-    for id in 0..3 * WAVE {
+    for id in 0..4 * WAVE {
         let response = client.post(format!("{new_url}/orders/{id}/fulfil")).send().await.unwrap();
         let booked = response.json::<Vec<String>>().await.unwrap().join(" ");
         let is_cancelled =
@@ -76,12 +87,24 @@ async fn keeps_exact_books(lock_url: &str) {
 
 #[tokio::test]
 async fn keeps_exact_books_on_redis() {
-    let server = Server::builder().config("appendonly yes").start().await;
-    keeps_exact_books(&server.url()).await;
+    let mut server = Server::builder().durable().start().await;
+    let url = server.url();
+    let restart = async {
+        server.shut_down().await;
+        sleep(OUTAGE).await;
+        server.restart().await;
+    };
+    keeps_exact_books(&url, restart).await;
 }
 
 #[tokio::test]
 async fn keeps_exact_books_on_postgres() {
-    let server = Postgres::start().await;
-    keeps_exact_books(&server.url()).await;
+    let mut server = Postgres::start().await;
+    let url = server.url();
+    let restart = async {
+        server.shut_down().await;
+        sleep(OUTAGE).await;
+        server.restart().await;
+    };
+    keeps_exact_books(&url, restart).await;
 }

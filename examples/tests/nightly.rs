@@ -59,6 +59,6 @@ async fn fails_to_make_up_for_a_time_that_is_too_old() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_nightly"));
     let process =
         Child::spawn(command.args(["--redis-url", "memory://", "--at", &due.to_rfc3339()]));
-    process.line_matching("the job has failed", LIMIT).await;
+    process.line_matching("the job has skipped a run", LIMIT).await;
     assert_eq!(process.exited(LIMIT).await.code(), Some(1));
 }

@@ -90,16 +90,9 @@ pub enum Failure {
     /// The run was not begun, because more than half of the job's [`once`](Job::once) has passed since its time.
     #[error("the run is too late: it may have been done, and its record may have expired")]
     TooLate,
-    /// This instance has skipped the run, for one of these reasons:
-    ///
-    /// - An earlier run was still going on.
-    /// - The store or the process was down.
-    /// - A later run has begun.
-    /// - The job was dropped or shut down while the instance was queued for the run.
-    #[error(
-        "the run was skipped: an earlier one was still going on, or the store or the process was away, \
-         or a later run has begun, or the job was stopped"
-    )]
+    /// This instance has skipped the run, as when an earlier one was still going on, or the store was down. The warning in
+    /// the log names the cause.
+    #[error("the run was skipped")]
     Missed,
     /// The run was not begun, because five of its tries have ended with a crash or a lost lock. It may be what kills
     /// their processes.

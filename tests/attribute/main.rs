@@ -28,5 +28,6 @@ mod replay_shapes;
 mod return_types;
 mod span_shapes;
 mod spans;
+mod steps;
 mod support;
 mod template;

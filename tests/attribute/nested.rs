@@ -141,6 +141,21 @@ async fn keeps_a_lock_until_the_last_of_its_bodies() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn keeps_a_lock_for_an_older_body_that_ends_last() {
+    #[redis_lock(key = "note", ttl = "30s", on_cancel = "finish", manager = locks)]
+    async fn note(locks: &LockManager) -> Result<(), LockError> {
+        Ok(())
+    }
+
+    let shop = Shop::new();
+    let guard = shop.locks.lock("order").await.unwrap();
+    guard.run(shop.begin_charge()).await.unwrap();
+    guard.run(note(&shop.locks)).await.unwrap().unwrap();
+    drop(guard);
+    shop.assert_kept_for_charge(&shop.store, "order").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn keeps_the_lock_of_a_stream_that_is_dropped() {
     let shop = Shop::new();
     let guard = shop.locks.lock("export").await.unwrap();
@@ -294,6 +309,53 @@ async fn delays_a_shutdown_until_its_limit() {
         assert_eq!(shop.events(), [end]);
         outer.assert_free("order");
     }
+}
+
+/// One of the two has `on_loss = "finish"`, so the loss does not stop the body. Its own manager is not shut down.
+#[tokio::test(start_paused = true)]
+async fn stops_a_body_at_the_shutdown_of_an_outer_lock_that_is_lost() {
+    #[redis_lock(key = "order", ttl = "30s", on_loss = "finish", on_cancel = "stop", manager = locks)]
+    async fn outer_goes_on(locks: &LockManager, shop: &Shop) -> Result<(), LockError> {
+        shop.clone().charge().await
+    }
+    #[redis_lock(key = "order", ttl = "30s", manager = locks)]
+    async fn inner_goes_on(locks: &LockManager, shop: &Shop) -> Result<(), LockError> {
+        shop.clone().refresh().await
+    }
+
+    for is_outer in [true, false] {
+        let (shop, outer) = (Shop::new(), TestStore::new());
+        let locks = outer.manager();
+        let call = async {
+            if is_outer {
+                outer_goes_on(&locks, &shop).await
+            } else {
+                inner_goes_on(&locks, &shop).await
+            }
+        };
+        timeout(SECOND, call).await.unwrap_err();
+        outer.take_away("order");
+        sleep(SECOND).await;
+        assert_eq!(shop.events(), [""; 0]);
+        locks.shutdown_within(SECOND * 5).await;
+        assert_eq!(shop.events(), ["stopped"], "{is_outer}");
+    }
+}
+
+/// The lowest attribute is the outermost, so its task also runs the two above it.
+#[tokio::test(start_paused = true)]
+async fn records_a_dropped_call_whose_lowest_attribute_finishes() {
+    #[redis_lock(key = "inner", ttl = "30s", on_cancel = "finish", manager = shop.locks)]
+    #[redis_lock(key = String::from("shipment"), ttl = "30s", once = "1d", done = Ok(()), on_cancel = "stop", manager = shop.locks)]
+    #[redis_lock(key = "outer", ttl = "30s", on_cancel = "finish", manager = shop.locks)]
+    async fn stacked(shop: Shop) -> Result<(), LockError> {
+        shop.work().await
+    }
+
+    let shop = Shop::new();
+    timeout(SECOND, stacked(shop.clone())).await.unwrap_err();
+    sleep(WORK).await;
+    shop.store.assert_done("shipment");
 }
 
 #[tokio::test(start_paused = true)]

@@ -150,16 +150,18 @@ async fn refuses_each_missing_value() {
 }
 
 #[tokio::test]
-async fn checks_no_key_of_a_job() {
+async fn refuses_only_an_unfilled_placeholder_in_a_job() {
     let (locks, tenant) = (LockManager::in_memory(), "null");
-    for job in [locks.job(UNFILLED), locks.job(key!("sync:<tenant>"))] {
-        let mut runs = 0;
+    for (job, is_valid) in [(locks.job(UNFILLED), false), (locks.job(key!("sync:<tenant>")), true)]
+    {
+        let mut has_run = false;
         let work = async |_| {
-            runs += 1;
+            has_run = true;
             Ok::<_, LockError>(())
         };
-        job.catch_up(DAY / 24).at([SystemTime::now()], work).await.unwrap();
-        assert_eq!(runs, 1);
+        let ended = job.catch_up(DAY / 24).at([SystemTime::now()], work).await;
+        assert_eq!(matches!(ended, Err(LockError::InvalidKey { .. })), !is_valid, "{ended:?}");
+        assert_eq!(has_run, is_valid);
     }
 }
 

@@ -51,6 +51,7 @@ pub(crate) fn standard<B: Backend>() -> Cases {
         all.extend(cases! {
             records_a_run_before_it_is_repeated
             stands_by_again_after_an_outage
+            finishes_the_steps_of_a_run_after_an_outage
             repeats_a_run_after_a_deployment
             limits_the_tries_of_a_run_over_deployments
             keeps_runs_in_order_after_a_loss

@@ -11,21 +11,17 @@ use std::pin::{Pin, pin};
 use contract::internal::KeyExt as _;
 use contract::{BoxFuture, Key};
 use futures_util::TryFutureExt as _;
-use tokio::runtime::Handle;
 
 use super::run::{Acquiring, OnFailure, Run, polled_after_return};
 use crate::error::{LockError, LossCause};
 use crate::guard::LockGuard;
 use crate::guard::enclosing::Enclosing;
-use crate::manager::installed::in_current_context;
+use crate::manager::installed::{in_current_context, with_current};
 use crate::request::LockRequest;
+use crate::request::in_run::RUN;
 
-/// Applies `on_cancel = "finish"`, and refuses a call outside Tokio.
+/// Applies `on_cancel = "finish"`.
 pub fn finish_on_cancel(request: LockRequest) -> LockRequest {
-    if Handle::try_current().is_err() {
-        return request
-            .refuse("`on_cancel = \"finish\"` needs a Tokio runtime for its task".to_owned());
-    }
     request.in_own_task()
 }
 
@@ -108,7 +104,7 @@ async fn spawn_and_join<R: Send + 'static>(
             Some(Run::new(Box::pin(ready(Ok(work.guard))), keep_both, record, body).await);
         delivery
     };
-    let ending = match tokio::spawn(in_current_context(task)).await {
+    let ending = match tokio::spawn(in_current_context(with_current(&RUN, task))).await {
         Ok(mut delivery) => delivery.ending.take(),
         Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
         // The runtime has ended, and has dropped the task.

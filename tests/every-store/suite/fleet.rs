@@ -184,6 +184,38 @@ pub async fn records_a_run_before_it_is_repeated(store: &dyn Store) {
     assert_eq!(successes.await, 1);
 }
 
+/// The outage begins inside a step, so that neither its record nor the release of a lock that the next step needs arrives.
+pub async fn finishes_the_steps_of_a_run_after_an_outage(store: &dyn Store) {
+    let relay = store.relay().await;
+    let locks = unprefixed().connect_lazy(&relay.url).unwrap();
+    eventually("the instance is connected", LIMIT, async || locks.check().await.is_ok()).await;
+    let (ended, (go_on, next_step)) = (AtomicU32::new(0), watch::channel(false));
+    let work = async |_| {
+        for step in 0..5 {
+            go_on.send_replace(step > 1);
+            let ledger = locks.lock("stepped-ledger").ttl(LIMIT * 2).await?;
+            let guard = locks.lock(format!("stepped:{step}")).ttl(LIMIT * 2).once(DAY).await?;
+            for proxy in relay.proxies().filter(|_| step == 1) {
+                proxy.refuse();
+                proxy.cut();
+            }
+            ended.fetch_add(1, Ordering::Relaxed);
+            guard.mark_done();
+            let _ = (guard.release().await, ledger.release().await);
+        }
+        Ok::<_, LockError>(())
+    };
+    let job = locks.job("stepped-job").ttl(LIMIT * 2).catch_up(DAY).at([SystemTime::now()], work);
+    let outage = async {
+        timeout(LIMIT, next_step.clone().wait_for(|it| *it)).await.unwrap().unwrap();
+        sleep(ms(2_000)).await;
+        relay.proxies().for_each(harness::Proxy::accept);
+    };
+    tokio::join!(job, outage).0.unwrap();
+    assert_eq!(ended.into_inner(), 5);
+    locks.shutdown_within(LIMIT).await;
+}
+
 /// Runs one time of a job on two instances, and returns how often its work has succeeded. The first try either succeeds
 /// when the outage begins, or fails when it has ended.
 async fn run_through_an_outage(

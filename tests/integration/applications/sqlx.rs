@@ -94,3 +94,20 @@ async fn commits_a_record_and_a_result_with_the_transaction() {
     }
     assert_eq!(once("replayed").replay().await.unwrap_err().replayed(), Some(7));
 }
+
+#[tokio::test]
+async fn refuses_to_repeat_a_transaction_that_has_committed() {
+    let (_server, locks, pool) = setup().await;
+    let guard = locks.lock("k").once(harness::LONG_TTL).replay().await.unwrap();
+    for is_first in [true, false] {
+        let mut transaction = pool.begin().await.unwrap();
+        let change = sqlx::query("UPDATE account SET balance = balance - 1");
+        change.execute(&mut *transaction).await.unwrap();
+        let marked = postgres::mark_done_with_sqlx!(&mut transaction, &guard.lease(), &7).await;
+        let is_refused = |error: LockError| error.to_string().contains("repeat the whole call");
+        assert_eq!(marked.map_err(is_refused), if is_first { Ok(()) } else { Err(true) });
+        transaction.commit().await.unwrap();
+    }
+    let balance = sqlx::query_scalar::<_, i32>("SELECT balance FROM account");
+    assert_eq!(balance.fetch_one(&pool).await.unwrap(), 99);
+}

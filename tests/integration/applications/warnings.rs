@@ -281,6 +281,57 @@ async fn names_the_shutdown_if_the_runtime_ends_under_a_body() {
     assert!(warning.contains("`shutdown_within`") && !warning.contains("finish"), "{warning}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn names_a_body_that_an_outer_lock_has_stopped() {
+    if !records_warnings().await {
+        return;
+    }
+    let locks = LockManager::in_memory();
+    let guard = locks.lock("order").max_hold(Duration::from_secs(5)).await.unwrap();
+    locks.scope(guard.run(detached(Duration::from_secs(60)))).await.unwrap_err();
+    sleep(Duration::from_secs(1)).await;
+    let mut warnings = take_warnings();
+    warnings.retain(|it| it.contains("key=detached"));
+    let [warning] = warnings.try_into().unwrap();
+    assert!(warning.contains("stopped half way") && warning.contains("\"order\""), "{warning}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn names_the_one_cause_of_a_skipped_run() {
+    if !records_warnings().await {
+        return;
+    }
+    let minute = Duration::from_secs(60);
+    let assert_skipped = |cause: &str| {
+        let warnings = take_warnings();
+        let last = warnings.iter().rfind(|it| it.contains("the job has")).expect(cause);
+        assert!(last.contains("has skipped a run") && last.contains(cause), "{warnings:?}");
+    };
+    let fail = async |_| Err("no database");
+    let (store, past) = (TestStore::new(), SystemTime::now() - minute * 10);
+    let job = |key| store.manager().job(key);
+
+    job("late").catch_up(minute).at([past], fail).await.unwrap();
+    assert_skipped("no `catch_up` covers the delay");
+
+    for _ in 0..2 {
+        job("failed").catch_up(minute * 60).at([past], fail).await.unwrap();
+    }
+    assert_skipped("write `repeat_failed_runs()`");
+
+    let hang = async |_| std::future::pending::<Result<(), &str>>().await;
+    timeout(minute * 3, job("slow").every(minute, hang)).await.unwrap_err();
+    assert_skipped("an earlier run was still going on");
+
+    let _held = store.manager().lock("queued").await.unwrap();
+    timeout(minute, job("queued").catch_up(minute * 60).at([past], fail)).await.unwrap_err();
+    assert_skipped("shut down or dropped");
+
+    store.disconnect();
+    job("cut off").catch_up(minute * 11).at([past], fail).await.unwrap();
+    assert_skipped("the store could not be used");
+}
+
 #[tokio::test]
 async fn keeps_the_subscriber_of_the_caller() {
     if harness::in_own_process().await {

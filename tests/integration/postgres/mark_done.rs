@@ -11,6 +11,8 @@ use crate::support::{LONG_TTL, PATIENCE, RENEWED_TTL, assert_fails, connect, nex
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
 const BOOKINGS: &str = "SELECT count(*) FROM booking";
+const LEVELS: [IsolationLevel; 3] =
+    [IsolationLevel::ReadCommitted, IsolationLevel::RepeatableRead, IsolationLevel::Serializable];
 const TABLE: &str = "CREATE TABLE booking (id bigint); GRANT ALL ON booking TO PUBLIC";
 
 fn once(locks: &LockManager, key: &str) -> LockRequest {
@@ -35,7 +37,7 @@ async fn book(
 }
 
 #[tokio::test]
-async fn records_after_a_commit_or_a_success() {
+async fn records_only_after_a_commit() {
     let (server, locks) = setup().await;
     let mut database = client(&server.url()).await;
     database.batch_execute(TABLE).await.unwrap();
@@ -45,21 +47,90 @@ async fn records_after_a_commit_or_a_success() {
         let result = if succeeds { Ok(()) } else { Err("failed".into()) };
         assert_eq!(book(&locks, &mut database, id, commits, result).await.is_ok(), succeeds);
         let record = locks.record(format!("transfer:{id}")).await.unwrap();
-        assert_eq!(record.is_some(), commits || succeeds, "{commits} {succeeds}");
+        assert_eq!(record.is_some(), commits, "{commits} {succeeds}");
         assert!(record.is_none_or(|left| left > LONG_TTL * 24 * 6), "{record:?}");
     }
     book(&locks, &mut database, 1, true, Ok(())).await.unwrap();
     assert_eq!(count(&database, BOOKINGS).await, 2);
+    book(&locks, &mut database, 2, true, Ok(())).await.unwrap();
+    assert_eq!(count(&database, BOOKINGS).await, 3);
+}
+
+/// PostgreSQL replies to the `COMMIT` of a failed transaction with a rollback, and without an error.
+#[tokio::test]
+async fn records_nothing_after_a_statement_that_has_failed() {
+    let (server, locks) = setup().await;
+    let mut database = client(&server.url()).await;
+    let guard = once(&locks, "k").await.unwrap();
+    let transaction = database.transaction().await.unwrap();
+    postgres::mark_done(&transaction, &guard.lease()).await.unwrap();
+    transaction.batch_execute("SELECT 1 / 0").await.unwrap_err();
+    transaction.commit().await.unwrap();
+    guard.mark_done();
+    guard.release().await.unwrap();
+    assert_eq!(locks.record("k").await.unwrap(), None);
+}
+
+/// The first transaction ends while the second waits for it, as when its `COMMIT` is still on its way. The second ignores
+/// its error, and commits all the same.
+#[tokio::test]
+async fn books_once_if_the_body_repeats_its_transaction() {
+    let (server, owner) = prepare(&[postgres::SCHEMA, APP, TABLE]).await;
+    let url = url_as(&server, "app");
+    let (locks, mut first, mut second) =
+        (connect(&url).await, client(&url).await, client(&url).await);
+    for (level, commits) in LEVELS.into_iter().flat_map(|level| [(level, true), (level, false)]) {
+        owner.batch_execute("TRUNCATE booking").await.unwrap();
+        let key = format!("{level:?}:{commits}");
+        let guard = once(&locks, &key).await.unwrap();
+        let lease = guard.lease();
+        let earlier = first.build_transaction().isolation_level(level).start().await.unwrap();
+        postgres::mark_done(&earlier, &lease).await.unwrap();
+        earlier.batch_execute("INSERT INTO booking VALUES (1)").await.unwrap();
+        let end_earlier = async {
+            until(&owner, "SELECT count(*) FROM pg_locks WHERE NOT granted", 1).await;
+            if commits { earlier.commit().await } else { earlier.rollback().await }.unwrap();
+        };
+        let mut repeat = async || {
+            let again = second.build_transaction().isolation_level(level).start().await.unwrap();
+            again.batch_execute("INSERT INTO booking VALUES (2)").await.unwrap();
+            let marked = postgres::mark_done(&again, &lease).await;
+            again.commit().await.unwrap();
+            marked
+        };
+
+        let (marked, ()) = tokio::join!(repeat(), end_earlier);
+
+        assert_eq!(
+            marked.map_err(|error| error.is_unavailable()),
+            if commits { Err(true) } else { Ok(()) },
+            "{key}"
+        );
+        assert_fails(repeat().await, "repeat the whole call");
+        guard.release().await.unwrap();
+        assert_eq!(count(&owner, BOOKINGS).await, 1, "{key}");
+        assert!(once(&locks, &key).await.unwrap_err().is_done(), "{key}");
+    }
+}
+
+#[tokio::test]
+async fn leaves_the_work_to_a_retry_after_two_calls_in_one_transaction() {
+    let (server, locks) = setup().await;
+    let mut database = client(&server.url()).await;
+    let guard = once(&locks, "k").await.unwrap();
+    let transaction = database.transaction().await.unwrap();
+    postgres::mark_done(&transaction, &guard.lease()).await.unwrap();
+    let error = postgres::mark_done(&transaction, &guard.lease()).await.unwrap_err();
+    assert!(error.is_unavailable(), "{error}");
+    transaction.rollback().await.unwrap();
+    guard.release().await.unwrap();
+    once(&locks, "k").await.unwrap().release().await.unwrap();
 }
 
 /// The holder's manager is cut off before the commit, so it writes nothing more, as after a crash.
 #[tokio::test]
 async fn replays_the_result_of_a_holder_that_dies_after_its_commit() {
-    for level in [
-        IsolationLevel::ReadCommitted,
-        IsolationLevel::RepeatableRead,
-        IsolationLevel::Serializable,
-    ] {
+    for level in LEVELS {
         let (server, _) = prepare(&[postgres::SCHEMA, APP, TABLE]).await;
         let pooler =
             PgBouncer::start_with_logins(&server, &["postgres"], &[("app", "secret")]).await;
@@ -89,11 +160,7 @@ async fn replays_the_result_of_a_holder_that_dies_after_its_commit() {
 #[tokio::test]
 async fn lets_transactions_of_other_keys_commit_side_by_side() {
     let (server, locks) = setup().await;
-    for level in [
-        IsolationLevel::ReadCommitted,
-        IsolationLevel::RepeatableRead,
-        IsolationLevel::Serializable,
-    ] {
+    for level in LEVELS {
         let mut databases = [client(&server.url()).await, client(&server.url()).await];
         let mut open = Vec::new();
         for (number, database) in databases.iter_mut().enumerate() {
@@ -129,6 +196,21 @@ async fn records_nothing_for_a_holder_that_has_lost_its_lock() {
     assert_eq!(locks.record("k").await.unwrap(), None);
 }
 
+#[tokio::test]
+async fn records_no_result_for_a_holder_that_has_lost_its_lock() {
+    let (server, locks) = setup().await;
+    let mut database = client(&server.url()).await;
+    let stale = once(&locks, "k").replay().await.unwrap();
+    assert!(locks.force_release("k", &stale.lease().token().unwrap().to_string()).await.unwrap());
+    let transaction = database.transaction().await.unwrap();
+
+    let error = postgres::mark_done_with(&transaction, &stale.lease(), &7).await.unwrap_err();
+
+    assert!(error.is_lost(), "{error}");
+    transaction.commit().await.unwrap();
+    assert_eq!(locks.record("k").await.unwrap(), None);
+}
+
 /// The transaction has locked the row of an expired record. The server logs each wait for a row.
 #[tokio::test]
 async fn holds_up_no_other_record_while_the_transaction_is_open() {
@@ -151,7 +233,8 @@ async fn holds_up_no_other_record_while_the_transaction_is_open() {
         run_once(&locks, format!("other:{number}")).await.unwrap();
         assert!(locks.forget(format!("other:{number}")).await.unwrap());
     }));
-    assert_fails(tokio::join!(guard.release(), others).0, "is still open");
+    assert_fails(tokio::join!(guard.release(), others).0, "an open transaction");
+    assert!(once(&locks, "k").await.unwrap_err().is_busy());
 
     transaction.commit().await.unwrap();
     locks.lock("k").wait(PATIENCE).await.unwrap().release().await.unwrap();
@@ -191,7 +274,7 @@ async fn records_the_work_without_a_result_that_json_cannot_keep() {
 }
 
 #[tokio::test]
-async fn replaces_the_committed_result_by_the_one_that_is_returned() {
+async fn keeps_the_committed_result_whatever_is_returned() {
     let (server, locks) = setup().await;
     let mut database = client(&server.url()).await;
     let guard = once(&locks, "k").replay().await.unwrap();
@@ -200,5 +283,5 @@ async fn replaces_the_committed_result_by_the_one_that_is_returned() {
     transaction.commit().await.unwrap();
     guard.mark_done_with(&2);
     guard.release().await.unwrap();
-    assert_eq!(once(&locks, "k").replay().await.unwrap_err().replayed(), Some(2));
+    assert_eq!(once(&locks, "k").replay().await.unwrap_err().replayed(), Some(1));
 }

@@ -12,7 +12,7 @@ use tracing::Span;
 use tracing::span::Entered;
 
 use super::GrantedLease;
-use crate::error::LossCause;
+use crate::error::{LockError, LossCause};
 use crate::lease::spec::Spec;
 
 /// Logs an event with the fields that describe a hold. `as` gives the event a name.
@@ -80,9 +80,13 @@ impl GrantedLease {
         });
     }
 
+    pub(super) fn wake_holder(&self) {
+        contain_panic(|| self.ended.notify_waiters());
+    }
+
     /// Stops the holder and logs the loss.
     pub(crate) fn stop_holder(&self, cause: LossCause) {
-        contain_panic(|| self.ended.notify_waiters());
+        self.wake_holder();
         self.report(|| {
             self.meter.lost(self.spec.template, cause);
             self.count_end();
@@ -96,6 +100,11 @@ impl GrantedLease {
         self.report(|| {
             tracing::warn!(key = %key.logged(), template, %cause, "stopped a body that had lost its lock");
         });
+    }
+
+    /// Logs that the `error` of an outer lock has stopped this lease's body, whose caller may be gone.
+    pub(crate) fn report_stop_by_outer_lock(&self, error: &LockError) {
+        self.report(|| log!(warn, self, %error, "a body was stopped half way, because a lock around it was lost"));
     }
 
     /// Logs that the caller has dropped a body that had begun. Each template has its own limit, so that a flood of

@@ -11,10 +11,8 @@ use std::time::{Duration, SystemTime};
 use contract::internal::Backoff;
 
 use super::note::Note;
-use super::rules::{Candidate, Policy, Verdict, decide};
+use super::rules::{Candidate, Ending, Policy, Skip, Verdict, decide};
 use super::times::unix_seconds;
-use crate::error::LockError;
-use crate::tasks::Failure;
 
 /// The delays between the looks at a run that this instance does not queue for. They grow, so that a job does not keep
 /// an idle store awake.
@@ -77,29 +75,8 @@ pub(super) enum PlanStep {
     End,
 }
 
-/// How an attempt has ended.
-pub(super) enum Ending {
-    /// The work has succeeded. A `loss` of a lock, found afterwards, means that another run may have overlapped it.
-    Succeeded { loss: Option<LockError> },
-    /// An earlier try has succeeded.
-    FoundDone,
-    /// An earlier try has failed, and the job does not repeat failed runs.
-    FoundFailed,
-    /// The work has returned an error, has panicked, or has reached `max_hold`.
-    Failed(Failure),
-    /// A lock was lost, or a shutdown has stopped the work.
-    Interrupted(LockError),
-    /// The rules do not let the run begin.
-    Refused(Failure),
-    /// The locks or the note could not be had.
-    Unavailable(LockError),
-}
-
-impl From<LockError> for Ending {
-    fn from(error: LockError) -> Self {
-        if error.is_done() { Self::FoundDone } else { Self::Unavailable(error) }
-    }
-}
+/// The time of a run that this instance has skipped, and the cause.
+pub(super) type Skipped = (SystemTime, Skip);
 
 impl Plan {
     /// Returns the plan of a job that starts between the times `latest` and `upcoming`.
@@ -149,19 +126,25 @@ impl Plan {
         &mut self,
         due: SystemTime,
         upcoming: Option<SystemTime>,
-    ) -> Option<SystemTime> {
+    ) -> Option<Skipped> {
         let is_busy = self.attempt.is_some();
         // The run that this instance is queued for is not missed: it still gets its turn.
         let is_queued = self.attempt.is_some_and(|(attempt, _)| Some(attempt) == self.due());
-        let superseded = self.take_report().filter(|_| !is_queued);
+        let cause = match self.state {
+            _ if is_busy => Skip::EarlierRun,
+            State::Outage => Skip::Outage,
+            _ => Skip::NextIsDue,
+        };
+        let superseded = self.take_report(cause).filter(|_| !is_queued);
         self.current = Some(Candidate { was_on_time: !is_busy, ..Candidate::new(due) });
         self.needs_report = true;
         self.state = if is_busy { State::Look { earlier: 0 } } else { State::Queue };
         (self.upcoming, self.is_new) = (upcoming, false);
         self.owed.get_or_insert(due);
         // Reported now, because a run that hangs would put it off for ever.
-        superseded
-            .or_else(|| (is_busy && self.policy.catch_up.is_zero()).then(|| self.take_report())?)
+        superseded.or_else(|| {
+            (is_busy && self.policy.catch_up.is_zero()).then(|| self.take_report(cause))?
+        })
     }
 
     /// Records that the clock has returned from a jump ahead, and that the times from `upcoming` on will come again.
@@ -182,7 +165,7 @@ impl Plan {
     }
 
     /// Records how the attempt has ended. Returns a time that is now missed.
-    pub(super) fn end_attempt(&mut self, ending: &Ending) -> Option<SystemTime> {
+    pub(super) fn end_attempt(&mut self, ending: &Ending) -> Option<Skipped> {
         let (due, _) = self.attempt.take()?;
         let state = match ending {
             Ending::Succeeded { .. } | Ending::FoundDone => State::Settled,
@@ -195,7 +178,7 @@ impl Plan {
         self.owed = self.owed.filter(|_| state != State::Settled);
         let is_open = matches!(ending, Ending::Unavailable(_));
         let Some(current) = self.current.as_mut().filter(|current| current.due == due) else {
-            return is_open.then_some(due);
+            return is_open.then_some((due, Skip::Outage));
         };
         current.has_failed_here = matches!(state, State::Look { .. });
         self.needs_report &= is_open;
@@ -203,10 +186,10 @@ impl Plan {
         None
     }
 
-    /// Records that the job is stopped. Returns the times that it was still waiting to run, unless they have begun.
-    pub(super) fn stop(&mut self) -> BTreeSet<SystemTime> {
-        let waiting =
-            [self.attempt.map(|(due, _)| due), self.take_report().filter(|_| self.is_informed())];
+    /// Returns the times that a job that is stopped was still waiting to run, unless they have begun.
+    pub(super) fn waiting(&self) -> BTreeSet<SystemTime> {
+        let current = self.due().filter(|_| self.needs_report && self.is_informed());
+        let waiting = [self.attempt.map(|(due, _)| due), current];
         waiting.into_iter().flatten().filter(|due| Some(*due) != self.begun).collect()
     }
 
@@ -270,14 +253,14 @@ impl Plan {
             Verdict::Begin | Verdict::BeginAfterWait => self.state = State::Queue,
             // A time from the note may only seem to be the latest, because another instance is about to begin a later
             // run. The looks go on then, or this instance would not repeat that run after an interruption.
-            Verdict::Refuse(Failure::TooLate) if run.is_own => self.state = State::Settled,
+            Verdict::Refuse(Skip::TooLate) if run.is_own => self.state = State::Settled,
             Verdict::Refuse(_) => {}
         }
         Some(verdict)
     }
 
     /// Records that the store could not be used. Returns a time that is now missed.
-    pub(super) fn note_outage(&mut self, now: SystemTime) -> Option<SystemTime> {
+    pub(super) fn note_outage(&mut self, now: SystemTime) -> Option<Skipped> {
         // A program may await the end of its times, so the last one does not sit out an outage without a reason.
         let is_patient = self.upcoming.is_some() || self.begun == self.due();
         let limit = |run: Candidate| {
@@ -285,7 +268,7 @@ impl Plan {
         };
         let is_over = self.current.is_some_and(|run| run.delay(now) > limit(run));
         self.state = if is_over { State::Settled } else { State::Outage };
-        is_over.then(|| self.take_report())?
+        is_over.then(|| self.take_report(Skip::Outage))?
     }
 
     pub(super) fn is_in_outage(&self) -> bool {
@@ -315,8 +298,8 @@ impl Plan {
     }
 
     /// Returns the current time if it has yet to be counted as missed.
-    pub(super) fn take_report(&mut self) -> Option<SystemTime> {
-        self.due().filter(|_| mem::take(&mut self.needs_report))
+    pub(super) fn take_report(&mut self, cause: Skip) -> Option<Skipped> {
+        self.due().filter(|_| mem::take(&mut self.needs_report)).map(|due| (due, cause))
     }
 
     /// Records that a run is reported, and returns whether that is its first report.

@@ -11,9 +11,9 @@ use tokio::time::timeout;
 
 use super::attempt::Try;
 use super::note::Note;
-use super::plan::{Attempt, Ending, Plan, PlanStep};
+use super::plan::{Attempt, Plan, PlanStep, Skipped};
 use super::registration::Registration;
-use super::rules::Verdict;
+use super::rules::{Ending, Skip, Verdict};
 use super::times::{Times, unix_seconds};
 use super::{Job, Run};
 use crate::error::{self, LockError};
@@ -163,7 +163,7 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
     fn conclude(&mut self, due: SystemTime, ending: Ending) {
         match ending {
             Ending::Succeeded { loss } => {
-                let (key, template) = (self.job.key.logged(), self.job.template.unwrap_or("<job>"));
+                let (key, template) = (self.job.key.logged(), self.job.lock_template());
                 tracing::info!(%key, template, due = unix_seconds(due), "the run has succeeded");
                 self.meter.count(RunOutcome::Succeeded);
                 self.export_success(due);
@@ -181,14 +181,11 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
                 self.meter.count(RunOutcome::Interrupted);
                 self.report_once(due, &lost.into());
             }
-            Ending::Refused(Failure::GivenUp) => {
+            Ending::Refused(Skip::GivenUp) => {
                 self.meter.count(RunOutcome::Missed);
-                self.report(due, &Failure::GivenUp);
+                self.report_skip(due, Skip::GivenUp);
             }
-            Ending::Refused(failure) => {
-                self.meter.count(RunOutcome::Missed);
-                self.report_once(due, &failure);
-            }
+            Ending::Refused(cause) => self.report_missed(Some((due, cause))),
             // Not counted yet, because the run may still happen.
             Ending::Unavailable(error) => self.report_once(due, &error.into()),
         }
@@ -206,7 +203,7 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
         self.report_missed(missed);
     }
 
-    async fn read_store(&mut self, now: SystemTime) -> Result<Option<SystemTime>, LockError> {
+    async fn read_store(&mut self, now: SystemTime) -> Result<Option<Skipped>, LockError> {
         let Job { locks, key, .. } = self.job;
         let failed = |error| locks.unavailable(Some(key.clone()), error::Step::Record, error);
         let note = Note::read(locks, key).await.map_err(failed)?;
@@ -217,7 +214,7 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
         };
         match self.plan.end_look(note, has_record, now).zip(due) {
             Some((Verdict::Done, due)) => self.export_success(due),
-            Some((Verdict::Refuse(_), _)) => return Ok(self.plan.take_report()),
+            Some((Verdict::Refuse(cause), _)) => return Ok(self.plan.take_report(cause)),
             _ => {}
         }
         Ok(None)
@@ -288,11 +285,18 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
         }
     }
 
-    fn report_missed(&mut self, due: Option<SystemTime>) {
-        if let Some(due) = due {
-            self.meter.count(RunOutcome::Missed);
-            self.report_once(due, &Failure::Missed);
+    fn report_missed(&mut self, skipped: Option<Skipped>) {
+        let Some((due, cause)) = skipped else { return };
+        self.meter.count(RunOutcome::Missed);
+        if self.plan.note_report(due) {
+            self.report_skip(due, cause);
         }
+    }
+
+    fn report_skip(&self, due: SystemTime, cause: Skip) {
+        let (key, template) = (self.job.key.logged(), self.job.lock_template());
+        tracing::warn!(%key, template, due = unix_seconds(due), %cause, "the job has skipped a run on this instance");
+        self.call_on_failure(due, &cause.into());
     }
 
     /// Reports a run unless it has been reported. An outage would otherwise raise an alarm at each retry.
@@ -304,9 +308,14 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
 
     /// Reports a run even if it was reported before, so that an earlier outage does not hide how the work has ended.
     fn report(&self, due: SystemTime, error: &Failure) {
-        let (key, template) = (self.job.key.logged(), self.job.template.unwrap_or("<job>"));
+        let (key, template) = (self.job.key.logged(), self.job.lock_template());
         tracing::warn!(%key, template, due = unix_seconds(due), %error, "the job has failed on this instance");
-        if catch_unwind(AssertUnwindSafe(|| (self.job.on_failure)(due, error))).is_err() {
+        self.call_on_failure(due, error);
+    }
+
+    fn call_on_failure(&self, due: SystemTime, failure: &Failure) {
+        if catch_unwind(AssertUnwindSafe(|| (self.job.on_failure)(due, failure))).is_err() {
+            let (key, template) = (self.job.key.logged(), self.job.lock_template());
             tracing::error!(%key, template, "the job's `on_failure` has panicked");
         }
     }
@@ -315,8 +324,8 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
 /// Reports a run that the instance still waits for, whether a shutdown has ended the job or the program has dropped it.
 impl<I: Iterator<Item = SystemTime>> Drop for Runner<'_, I> {
     fn drop(&mut self) {
-        for due in self.plan.stop() {
-            self.report_missed(Some(due));
+        for due in self.plan.waiting() {
+            self.report_missed(Some((due, Skip::Stopped)));
         }
     }
 }

@@ -47,7 +47,7 @@ pub async fn noting_polls<F: Future>(
     let mut future = pin!(future);
     loop {
         note_poll();
-        // Without timers, only the store in memory works, and its steps never have to wait.
+        // A guard may be released on a runtime without timers. That works only in memory, where no step has to wait.
         if runtime_with_timers().is_err() {
             return future.await;
         }

@@ -46,7 +46,7 @@ async fn bills_each_customer_once_over_two_runs() {
 }
 
 #[tokio::test]
-async fn begins_no_invoice_during_a_shutdown() {
+async fn cuts_no_invoice_off_in_a_shutdown() {
     let run = async |url: String| {
         let connect = async || {
             LockManager::builder()
@@ -61,10 +61,10 @@ async fn begins_no_invoice_during_a_shutdown() {
         shop.start(&locks, due);
         let is_sending = async || shop.seen().begun.len() > shop.seen().billed.len();
         eventually("an invoice is being sent", LIMIT, is_sending).await;
-        let begun = shop.seen().begun;
 
         locks.shutdown_within(SECOND * 9).await;
-        assert_eq!((shop.seen().begun, shop.seen().billed), (begun.clone(), begun));
+        let seen = shop.seen();
+        assert!(seen.begun == seen.billed && seen.billed.len() < 16, "{seen:?}");
         Shop { time_per_invoice: Duration::ZERO, ..shop.clone() }.start(&connect().await, due);
 
         until_billed(&shop, 16).await;

@@ -41,7 +41,7 @@ async fn bills_all_after_a_crash() {
     ));
     sleep(SECOND * 300).await;
 
-    assert_eq!(shop.seen().begun[14..], [15, 16, 15]);
+    assert_eq!(shop.seen().begun[14..], [15, 15, 16]);
     shop.seen().assert_billed(CUSTOMERS);
 }
 
@@ -72,7 +72,7 @@ async fn bills_all_after_a_shutdown_in_mid_run() {
     until_begun(&shop, 3).await;
 
     locks.shutdown_within(SECOND * 4).await;
-    assert_eq!(shop.seen().begun, [1, 2, 3]);
+    assert_eq!((shop.seen().begun, shop.seen().billed), (vec![1, 2, 3, 4], vec![1, 2, 3, 4]));
     // A failed run is repeated only within five minutes, so this shows that the run counts as stopped.
     sleep(SECOND * 600).await;
     shop.start(&store.peer().manager(), due);
@@ -98,27 +98,7 @@ async fn repeats_an_item_that_outlasts_the_shutdown() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn names_the_shutdown_and_the_failures_before_it() {
-    let error = "customer 2: no address; the remaining customers: this instance is shutting down";
-    let due = soon();
-    let run = async |last_begun| {
-        let (store, shop) = (TestStore::new(), Shop { fails: Some(2), ..Shop::slow() });
-        let key = format!("invoice:1:{}", DateTime::<Utc>::from(due).format("%Y-%m"));
-        let (locks, _held) = (store.manager(), store.peer().manager().lock(key).await.unwrap());
-        shop.start(&locks, due);
-        until_begun(&shop, last_begun).await;
-
-        locks.shutdown_within(SECOND * 4).await;
-
-        let failures = shop.seen().failures;
-        assert!(matches!(&failures[..], [failure] if failure.ends_with(error)), "{failures:?}");
-    };
-    // After customer 16, the run would wait for the next round, because customer 1 is busy.
-    join!(run(3), run(16));
-}
-
-#[tokio::test(start_paused = true)]
-async fn repeats_an_item_whose_lock_was_lost() {
+async fn finishes_an_item_whose_lock_was_lost() {
     let (store, due) = (TestStore::new(), soon());
     let shop = Shop { time_per_invoice: SECOND * 25, ..Shop::default() };
     shop.start(&store.manager(), due);
@@ -127,7 +107,7 @@ async fn repeats_an_item_whose_lock_was_lost() {
     store.take_away(format!("invoice:3:{}", DateTime::<Utc>::from(due).format("%Y-%m")));
     sleep(SECOND * 600).await;
 
-    assert_eq!(shop.seen().begun.last(), Some(&3));
+    assert_eq!(shop.seen().begun, CUSTOMERS.collect::<Vec<_>>());
     shop.seen().assert_billed(CUSTOMERS);
 }
 
@@ -166,9 +146,8 @@ async fn bills_the_rest_while_an_item_stays_busy() {
     let _held = store.peer().manager().lock(key).await.unwrap();
     shop.start(&store.manager(), due);
 
-    sleep(SECOND * 25).await;
+    sleep(SECOND * 90).await;
     shop.seen().assert_billed(all_but(3));
-    sleep(SECOND * 120).await;
 
     let failures = shop.seen().failures;
     assert!(matches!(&failures[..], [failure] if failure.contains("customer 3: ")), "{failures:?}");
