@@ -251,6 +251,19 @@ async fn repeats_a_run_that_has_dropped_a_held_back_step() {
     new.assert_steps(3);
 }
 
+#[tokio::test(start_paused = true)]
+async fn repeats_a_run_that_reaches_max_hold_while_it_is_held_back() {
+    let old = Shop::new();
+    let job = old.locks.job("billing").catch_up(SECOND * 3_600).max_hold(SECOND * 7);
+    let job = job.at([old.due], async |_| old.bill_all(2, SECOND * 3, Duration::ZERO).await);
+    join!(job, old.shut_down(SECOND / 10, SECOND * 9)).0.unwrap();
+    old.assert_steps(1);
+
+    let new = old.successor();
+    new.run(async || new.bill_all(2, SECOND, Duration::ZERO).await).await;
+    new.assert_steps(2);
+}
+
 /// Less than a second is left from the start.
 #[tokio::test(start_paused = true)]
 async fn holds_back_neither_the_first_step_nor_those_inside_it() {

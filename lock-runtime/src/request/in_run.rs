@@ -88,8 +88,8 @@ impl RunScope {
 
     /// Whether this manager may still have to release one of the `keys`.
     fn is_releasing(&self, keys: &[Key], has_failed: bool) -> bool {
-        // A backend repeats the release of an acquire that may still be executed. It does not say for which key, so that
-        // counts only if this request has made such an acquire.
+        // After an acquire without a reply, a backend may keep repeating its release in the background. It reports only
+        // the number of those releases, and not their keys. So they count only if this request has itself failed.
         self.manager.watchdog().backlog().has_any(keys)
             || has_failed && self.manager.store().internals().pending_releases() > 0
     }
