@@ -47,7 +47,7 @@ impl LockManager {
     /// `?sentinel_username=…&sentinel_password=…`, that for a Unix socket `?user=…&pass=…`.
     ///
     /// Each URL may also have the options `key_prefix`, `replicas`, `allow_eviction` and `allow_no_persistence` of the
-    /// [`Builder`], as in `?key_prefix=lock:&replicas=1`. A different value in the builder is an error. Other programs,
+    /// [`Builder`], as in `?key_prefix=lock:&replicas=2`. A different value in the builder is an error. Other programs,
     /// such as `psql`, may refuse such a URL.
     ///
     /// With `redlock://`, all clients of a lock must use the same ttl for it. A server votes only once it
@@ -204,7 +204,7 @@ impl Builder {
 
     /// Puts this text before the key of each lock. With `lock:`, a lock in Redis cannot have the name of a cache entry,
     /// which a body might delete or overwrite. With `staging:`, several environments can share a server. Errors and
-    /// logs show the whole key.
+    /// logs show each key with its prefix.
     ///
     /// Redis has no default, and neither has PostgreSQL if its URL names a schema. `""` is a valid choice, and the right
     /// one for a service that has been running without a prefix.
@@ -262,7 +262,7 @@ impl Builder {
 
     /// Accepts a Redis that may evict keys when its memory is full, or does not show whether it may: `false` by default.
     /// For providers that do not offer `maxmemory-policy noeviction`, or `INFO`. It includes
-    /// [`allow_no_persistence`](Self::allow_no_persistence). The other stores ignore it.
+    /// [`allow_no_persistence`](Self::allow_no_persistence), unless that is set to `false`. The other stores ignore it.
     ///
     /// Such a server may grant a held lock again, and forget that work with `once` is done. So keep it far from its
     /// memory limit, and do not use it as a cache.
@@ -281,11 +281,13 @@ impl Builder {
         self
     }
 
-    /// Accepts calls with [`once`](crate::LockRequest::once) on a Redis that has neither an append-only file nor a replica:
+    /// Accepts calls with [`once`](crate::LockRequest::once) on a Redis that shows no append-only file:
     /// `false` by default. The other stores ignore it.
     ///
-    /// A crash of such a server loses the records since its last snapshot, so finished work runs again. That is harmless
-    /// for a cache, or on a developer's machine. Plain locks, jobs and leaders do not need this option.
+    /// A crash of such a server loses the records since its last snapshot, so finished work runs again. A replica does not
+    /// prevent that, because it copies a master that has come back empty. Write this option if your provider has its own kind
+    /// of durability, for a cache, or on a developer's machine. Plain locks, jobs and leaders work without it, but the
+    /// manager then logs one warning.
     ///
     /// ```no_run
     /// # use lock_runtime::{LockError, LockManager};
@@ -354,7 +356,7 @@ impl Builder {
 
     /// Receives notifications from PostgreSQL on a dedicated connection: for URLs that lead to a pooler in
     /// transaction mode, such as PgBouncer, which does not pass notifications on. Without them, waiters
-    /// poll ten times a second.
+    /// poll ten times a second. An option such as `key_prefix` counts as it does in the URL of `connect`.
     ///
     /// ```no_run
     /// # use lock_runtime::{LockError, LockManager};
@@ -367,7 +369,7 @@ impl Builder {
     /// ```
     #[cfg(feature = "postgres")]
     pub fn notifications(mut self, url: impl Into<String>) -> Self {
-        self.options.notifications = Some(contract::internal::trim_url(&url.into()).to_owned());
+        self.options.notifications = Some(url.into());
         self
     }
 

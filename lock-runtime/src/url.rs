@@ -87,6 +87,10 @@ const SCHEMES: &[Scheme] = &[
 /// Explains an invalid URL. The message quotes only the scheme, because the rest may be a password.
 pub(crate) fn open(url: &str, options: &mut Options) -> Result<Arc<dyn Store>, String> {
     let url = options.choices.take_from(url)?;
+    // That is often the service's URL with another host, and so has the same choices.
+    if let Some(url) = &mut options.notifications {
+        *url = options.choices.take_from(url)?;
+    }
     let (name, rest) = url.split_once(':').unwrap_or_default();
     let name = name.to_ascii_lowercase();
     // The error for an unknown scheme quotes it. This check keeps `user:password@host` and the like out of there.

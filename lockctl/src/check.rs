@@ -47,7 +47,7 @@ const SEVERAL_STORES: &str = "the URL probably leads to several unrelated server
     each of them grants the same lock; every connection has to reach the same master or cluster";
 
 /// The detail of the rows `once` and `replay` on a server for which the application would get an error.
-const ONCE_IS_REFUSED: &str = "Redis has neither an append-only file nor a replica, so calls with `once` are refused, \
+const ONCE_IS_REFUSED: &str = "Redis shows no append-only file, so calls with `once` are refused, \
     and only jobs keep records; see the row `crash`, or accept the risk with `?allow_no_persistence=true` in the URL";
 
 /// What the settings of Redis can show without a trial: the row, the event that shows it, and the detail.
@@ -55,7 +55,7 @@ const RISKS: [(&str, &str, &str); 2] = [
     (
         "crash",
         events::NO_APPEND_ONLY_FILE,
-        "Redis has no append-only file, so a crash loses the locks and records since its last snapshot, and work can \
+        "Redis shows no append-only file, so a crash may lose the locks and records since its last snapshot, and work can \
          run twice; set `appendonly yes`, or on a managed service, see docs/reference/managed.md",
     ),
     (
@@ -106,7 +106,8 @@ async fn run_all(store: &Store, trials: &Trials<'_>, table: &mut Table) -> Resul
     table.add("hand-over", hand_over, INCOMPLETE)?;
     table.add("fences", trials.fences().await, INCOMPLETE)?;
     // The trials run even on a Redis without persistence, because jobs work there, and need the same permissions.
-    let is_refused = has_logged(events::NO_PERSISTENCE) && !store.choices().allows_no_persistence();
+    let is_refused =
+        has_logged(events::NO_APPEND_ONLY_FILE) && !store.choices().allows_no_persistence();
     for (name, outcome) in [("once", trials.once().await), ("replay", trials.replay().await)] {
         match outcome {
             Ok(_) if is_refused => table.print(name, "warning", ONCE_IS_REFUSED, false)?,

@@ -26,7 +26,8 @@ use crate::output::printable;
 /// The events that [`Warnings::EachOnce`] has seen, each as its name, its message and its server.
 static SEEN: Mutex<BTreeSet<(&str, String, String)>> = Mutex::new(BTreeSet::new());
 
-/// The debug events that [`Warnings`] records and never prints, because `check` reports them in its own words.
+/// The events that [`Warnings`] records and never prints, because `check` reports them in its own words. `run` would
+/// otherwise warn about `once` at each start, although it fails at once if that matters.
 const FOR_CHECK: [&str; 3] =
     [events::NO_PERSISTENCE, events::NO_APPEND_ONLY_FILE, events::UNAWAITED_REPLICAS];
 

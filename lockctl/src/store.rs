@@ -42,7 +42,7 @@ pub(crate) struct Store {
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     allow_eviction: Option<bool>,
 
-    /// Accept `--once` on a Redis that has neither an append-only file nor a replica
+    /// Accept `--once` on a Redis that shows no append-only file
     #[arg(long, global = true, env = "LOCKCTL_ALLOW_NO_PERSISTENCE", value_parser = BoolishValueParser::new())]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     allow_no_persistence: Option<bool>,

@@ -34,7 +34,7 @@ pub use self::background::{
 };
 pub use self::backoff::Backoff;
 pub use self::backpressure::Backpressure;
-pub use self::choices::{Choices, trim_url};
+pub use self::choices::Choices;
 pub use self::clock::lease::{Clock, Moment};
 pub use self::clock::{is_paused, noting_polls, now, runtime_with_timers, timed_out};
 pub use self::jitter::Jitter;

@@ -105,6 +105,7 @@ fn config(options: &Options, newest_epoch: watch::Receiver<Epoch>) -> Config {
         pause: Arc::default(),
         suspected: Notify::new(),
         no_push_warning: Throttle::once(),
+        no_persistence_warning: Throttle::once(),
     }
 }
 

@@ -76,3 +76,14 @@ async fn reconnects_without_reading_the_system_roots_again() {
         Child::this_test(&[(URL, &server.url()), ("SSL_CERT_FILE", &roots), ("SSL_CERT_DIR", "")]);
     child.line_matching("test result: ok. 1 passed", SHORTLY * 4).await;
 }
+
+#[tokio::test]
+async fn accepts_the_url_of_the_service_for_notifications() {
+    let server = harness::Postgres::start().await;
+    let url = server.url() + "?key_prefix=shop:";
+    let builder = || lock_runtime::LockManager::builder().notifications(&url);
+    let guard = builder().connect(&url).await.unwrap().lock("k").await.unwrap();
+    assert_eq!(guard.key().as_str(), "shop:k");
+    let error = builder().connect_lazy(server.url() + "?key_prefix=other:").unwrap_err();
+    assert!(error.to_string().contains("a different value"), "{error}");
+}

@@ -7,10 +7,11 @@ use harness::{Cluster, Proxy, Sentinels, Server, redlock_url, run_on_all};
 use lock_runtime::{LockError, LockManager};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
+use tracing::Level;
 
 use crate::support::{
-    LONG_TTL, PATIENCE, RENEWED_TTL, acquire_after_failover, kill_clients, ms, outlast_ttl,
-    patient, take_turn, wait_until,
+    Capture, LONG_TTL, PATIENCE, RENEWED_TTL, acquire_after_failover, kill_clients, ms,
+    outlast_ttl, patient, take_turn, wait_until,
 };
 
 const EVICT: &str = "CONFIG SET maxmemory 1gb maxmemory-policy volatile-lru";
@@ -113,14 +114,120 @@ async fn refuses_only_once_until_the_server_persists() {
 }
 
 #[tokio::test]
-async fn accepts_once_on_a_master_and_on_its_promoted_replica() {
+async fn refuses_once_on_a_master_with_only_a_replica() {
     let master = Server::start().await;
     let replica_of = format!("replicaof {} {}", master.addr().ip(), master.port());
-    let replica = Server::builder().config(&replica_of).start().await;
+    let _replica = Server::builder().config(&replica_of).start().await;
     master.wait_for_replicas(1).await;
-    take_turn(connect_with_defaults(&master.url()).await.lock("a").once(LONG_TTL)).await;
-    run_on_all([&replica], "REPLICAOF NO ONE").await;
-    take_turn(connect_with_defaults(&replica.url()).await.lock("b").once(LONG_TTL)).await;
+    let message =
+        refusal(connect_with_defaults(&master.url()).await.lock("a").once(LONG_TTL).await);
+    assert!(
+        message.contains("a replica is not enough") && message.contains("provider"),
+        "{message}"
+    );
+}
+
+#[tokio::test]
+async fn refuses_once_if_only_eviction_is_allowed_and_info_is_hidden() {
+    let server = Server::builder().config("appendonly yes").start().await;
+    run_on_all([&server], HIDE_INFO).await;
+    let url = server.url_as("app", "pass") + "?allow_eviction=true";
+    take_turn(connect_with_defaults(&url).await.lock("k").once(LONG_TTL)).await;
+    let strict = connect_with_defaults(&(url + "&allow_no_persistence=false")).await;
+    assert!(refusal(strict.lock("k").once(LONG_TTL).await).contains("no append-only file"));
+}
+
+#[tokio::test]
+async fn warns_once_that_once_will_be_refused() {
+    let Some(capture) = Capture::in_own_process().await else { return };
+    let (cluster, durable) = (Cluster::start().await, Server::builder().durable().start().await);
+    let warnings = || capture.containing("`once` will be refused").len();
+    connect_with_defaults(&durable.url()).await;
+    connect_with_defaults(&(cluster.url() + "?allow_no_persistence=true")).await;
+    assert_eq!(warnings(), 0);
+    let locks = connect_with_defaults(&cluster.url()).await;
+    take_turn(locks.lock("k")).await;
+    assert_eq!(warnings(), 1);
+}
+
+const HIDE_INFO: &str = "ACL SETUSER app on >pass ~* &* +@all -info";
+const MEND: [&str; 2] = ["ACL SETUSER app +info", "CONFIG SET appendonly yes"];
+
+fn as_app(url: &str) -> String {
+    url.replacen("://", "://app:pass@", 1)
+}
+
+/// Waits until `once` works for `key`. An outage is expected meanwhile, but not a refusal.
+async fn await_once(locks: &LockManager, key: &str) {
+    wait_until("`once` works", async || match locks.lock(key).once(LONG_TTL).await {
+        Ok(guard) => guard.release().await.is_ok(),
+        Err(error) => {
+            assert!(error.is_unavailable() || error.is_busy(), "{error}");
+            false
+        }
+    })
+    .await;
+}
+
+/// Only the first master shows its policy, and has an append-only file.
+#[tokio::test]
+async fn goes_on_with_once_after_a_failover_by_the_sentinels() {
+    let Some(capture) = Capture::in_own_process().await else { return };
+    let sentinels = Sentinels::start("orders").await;
+    run_on_all(sentinels.servers(), HIDE_INFO).await;
+    for command in MEND {
+        run_on_all([sentinels.master().await], command).await;
+    }
+    let url = as_app(&sentinels.url());
+    let locks = connect_with_defaults(&url).await;
+    let done = locks.lock("before").once(LONG_TTL).await.unwrap();
+    done.mark_done();
+    done.release().await.unwrap();
+    sentinels.master().await.wait_for_replicas(sentinels.servers().len() - 1).await;
+
+    sentinels.fail_over().await;
+
+    wait_until("the manager follows the failover", async || {
+        await_once(&locks, "after").await;
+        capture.containing("the new master").len() == 2
+    })
+    .await;
+    assert!(locks.lock("before").once(LONG_TTL).await.unwrap_err().is_done());
+    assert!(refusal(patient().connect(&url).await).contains("grant `+info`"));
+    for error in capture.containing("the new master") {
+        assert!(error.level == Level::ERROR && error.message().contains("refused"), "{error:?}");
+    }
+}
+
+/// One master of the cluster is in order. That helps the node that takes its slot, and no other.
+#[tokio::test]
+async fn judges_each_node_of_a_cluster_unless_it_replaces_one() {
+    let cluster = Cluster::start().await;
+    run_on_all(cluster.nodes(), HIDE_INFO).await;
+    let [good, hidden, volatile] =
+        [cluster.owner("a").await, cluster.owner("b").await, cluster.owner("c").await];
+    for (node, command) in [(good, MEND[0]), (good, MEND[1]), (volatile, MEND[0])] {
+        cluster.run(node, command).await;
+    }
+    let (url, name) =
+        (as_app(&cluster.url()), |node: usize| cluster.nodes()[node].addr().to_string());
+    assert!(refusal(patient().connect(&url).await).contains(&name(hidden)));
+    let builder = LockManager::builder().timeout(PATIENCE).key_prefix("").replicas(0);
+    let lazy = builder.connect_lazy(&url).unwrap();
+    take_turn(lazy.lock("a").once(LONG_TTL)).await;
+    assert!(refusal(lazy.lock("b").await).contains(&name(hidden)));
+    assert!(refusal(lazy.lock("c").once(LONG_TTL).await).contains(&name(volatile)));
+
+    let master = format!("master_port:{}\r", cluster.nodes()[good].port());
+    for node in 0..cluster.nodes().len() {
+        if cluster.query::<String>(node, "INFO replication").await.contains(&master) {
+            cluster.fail_over(node, "").await;
+        }
+    }
+
+    assert_ne!(cluster.owner("a").await, good);
+    await_once(&lazy, "a").await;
+    refusal(lazy.lock("b").await);
 }
 
 /// Checks a store whose `servers` may all evict, until the setting is mended.

@@ -28,12 +28,12 @@ impl Choices {
         self.allow_eviction == Some(true)
     }
 
-    /// An application that lets the server evict records has accepted their loss already.
+    /// An application that lets the server evict records has accepted their loss already, unless it says otherwise.
     pub fn allows_no_persistence(&self) -> bool {
-        self.allow_no_persistence == Some(true) || self.allows_eviction()
+        self.allow_no_persistence.unwrap_or(self.allows_eviction())
     }
 
-    /// Adds the choices of a URL, and returns the [trimmed](trim_url) URL without them. Fails if one of them is invalid,
+    /// Adds the choices of a URL, and returns the trimmed URL without them. Fails if one of them is invalid,
     /// or has been made differently already.
     pub fn take_from(&mut self, url: &str) -> Result<String, String> {
         let url = trim_url(url);
@@ -95,7 +95,7 @@ fn choose<T: FromStr + PartialEq>(
 
 /// Removes white space around a URL, the quotes that some readers of `.env` files leave, and the byte order mark with
 /// which some editors begin a file.
-pub fn trim_url(url: &str) -> &str {
+fn trim_url(url: &str) -> &str {
     let url = url.trim_start_matches('\u{feff}').trim();
     let inside = |quote| url.strip_prefix(quote)?.strip_suffix(quote);
     inside('"').or(inside('\'')).unwrap_or(url)

@@ -13,9 +13,9 @@ pub const PARTLY_FORBIDDEN: &str = "partly forbidden";
 pub const POLLING_FOR_NOW: &str = "polling for now";
 /// A warning about an error that the caller gets too.
 pub const RETURNED: &str = "returned";
-/// A debug event: the server has neither an append-only file nor a replica, so it is not fit for `once`.
+/// A warning that calls with `once` will be refused, because the server shows no append-only file.
 pub const NO_PERSISTENCE: &str = "no persistence";
-/// A debug event: a crash of the server would lose its latest locks and records.
+/// A debug event: the server shows no append-only file, whether or not the application accepts that.
 pub const NO_APPEND_ONLY_FILE: &str = "no append-only file";
 /// A debug event: the server has replicas that a grant does not wait for.
 pub const UNAWAITED_REPLICAS: &str = "unawaited replicas";

@@ -4,7 +4,13 @@
 //! still renew and release the locks that it has.
 //!
 //! Users with few permissions and proxies refuse some of these commands, and work well nevertheless. So a check that
-//! cannot be made is skipped, except that of eviction: a server that evicts gives no other sign of it.
+//! cannot be made is skipped, except that of eviction: a server that evicts gives no other sign of it. The same goes
+//! for the append-only file, which only `once` needs.
+//!
+//! **A failover does not stop a service that has been working.** Replicas copy neither users nor settings, so an operator
+//! may have granted `+info` or set `appendonly yes` only on the old master. A server that replaces one that has passed is
+//! therefore accepted without those two, with an error in the log. Harm would take a further accident, while a refusal is
+//! a certain outage.
 
 use std::sync::atomic::Ordering;
 
@@ -20,6 +26,11 @@ use super::script::Call;
 
 /// The commands without which not even a plain lock can be taken, renewed and released.
 const ESSENTIAL: [&str; 4] = ["SET", "GET", "DEL", "PEXPIRE"];
+
+/// Why `once` is refused. A replica is no help, because it copies a master that has restarted without its data.
+const NO_FILE: &str = "the server shows no append-only file, so after a crash, `once` would repeat finished work, and a \
+    replica is not enough; set `appendonly yes` on every server, or, if your provider has its own durability or you \
+    accept the risk, write `.allow_no_persistence(true)`, or `?allow_no_persistence=true` in the URL";
 
 /// The keys of a script that runs at the start. Like the keys of a lock, they share a slot, and a user with
 /// the documented permissions may use them. A proxy needs keys to find a server.
@@ -61,7 +72,7 @@ pub(crate) async fn require_approval(
     role: Role,
 ) -> Result<(), StoreError> {
     let approval = &connection.state().approval;
-    if approval.is_given.load(Ordering::Relaxed) {
+    if approval.passed.for_locks.load(Ordering::Relaxed) {
         return Ok(());
     }
     let check = || {
@@ -115,11 +126,23 @@ async fn approve(connection: &Connection, store: &str, role: Role) -> Result<(),
     // First, because a wrong role also fails the script, and these errors explain it better.
     check_role(&info, role)?;
     check(in_full).and(check(by_hash))?;
-    check_eviction(&info, connection)?;
+    let state = connection.state();
+    if role == Role::Standalone {
+        state.config.approvals.note_master(connection.address());
+    }
+    check_eviction(&info, connection, store)?;
     check_commands(&refused, store, role)?;
-    log_risks(&info, connection, store, role);
-    connection.state().approval.is_volatile.store(is_volatile(&info), Ordering::Relaxed);
-    connection.state().approval.is_given.store(true, Ordering::Relaxed);
+    // Redlock outlasts a crash and a failover, and has no `once`.
+    if role != Role::Voter {
+        log_risks(&info, connection, store);
+        if !approve_for_once(&info, connection, store)
+            && state.config.no_persistence_warning.allows()
+        {
+            let server = connection.address();
+            tracing::warn!(name: events::NO_PERSISTENCE, store, server, "calls with `once` will be refused: {NO_FILE}");
+        }
+    }
+    state.approval.passed.for_locks.store(true, Ordering::Relaxed);
     Ok(())
 }
 
@@ -139,11 +162,20 @@ fn check_role(info: &Value, role: Role) -> Result<(), StoreError> {
 }
 
 /// Fails if the server deletes keys when it is full. Locks and records expire, so every such policy applies to them.
-fn check_eviction(info: &Value, connection: &Connection) -> Result<(), StoreError> {
+fn check_eviction(info: &Value, connection: &Connection, store: &str) -> Result<(), StoreError> {
     let problem = match info_field(info, "maxmemory_policy") {
         _ if connection.state().config.choices.allows_eviction() => return Ok(()),
         // Kvrocks has no policy, because it keeps its data on disk, and refuses writes when that is full.
         None if info_field(info, "kvrocks_version").is_some() => return Ok(()),
+        None if connection.state().approval.inherited.for_locks.load(Ordering::Relaxed) => {
+            tracing::error!(
+                store,
+                server = connection.address(),
+                "the new master does not show whether it evicts keys; this instance goes on, but new ones will be \
+                 refused until you grant `+info` on every server"
+            );
+            return Ok(());
+        }
         None => "the server does not show whether it evicts locks and records, which would repeat finished work; \
                  grant `+info` to this user"
             .to_owned(),
@@ -161,41 +193,49 @@ fn check_eviction(info: &Value, connection: &Connection) -> Result<(), StoreErro
     Err(StoreError::refused(what).with_cause(Unfit))
 }
 
-/// Whether the server has its latest data only in its own memory.
-fn is_volatile(info: &Value) -> bool {
-    // Not `connected_slaves`, which is 0 for a while after each failover. A promoted replica keeps its backlog.
-    ["aof_enabled", "repl_backlog_active"].iter().all(|name| info_field(info, name) == Some("0"))
+/// Whether the server shows that its latest data would survive a crash. Kvrocks keeps all of its data on disk.
+fn is_durable(info: &Value) -> bool {
+    info_field(info, "aof_enabled") == Some("1") || info_field(info, "kvrocks_version").is_some()
+}
+
+/// Returns whether the server may keep the records of `once`, and remembers it if so.
+fn approve_for_once(info: &Value, connection: &Connection, store: &str) -> bool {
+    let state = connection.state();
+    if !is_durable(info) && !state.config.choices.allows_no_persistence() {
+        if !state.approval.inherited.for_once.load(Ordering::Relaxed) {
+            return false;
+        }
+        tracing::error!(
+            store,
+            server = connection.address(),
+            "the new master shows no append-only file; this instance goes on, but `once` will be refused on new ones \
+             until you set `appendonly yes` on every server"
+        );
+    }
+    state.approval.passed.for_once.store(true, Ordering::Relaxed);
+    true
 }
 
 /// Fails if a crash of the server would lose the records of `once`, unless the application accepts that.
-pub(crate) async fn check_persistence(connection: &Connection) -> Result<(), StoreError> {
-    let was_volatile = &connection.state().approval.is_volatile;
-    if connection.state().config.choices.allows_no_persistence()
-        || !was_volatile.load(Ordering::Relaxed)
-    {
+pub(crate) async fn check_persistence(
+    connection: &Connection,
+    store: &str,
+) -> Result<(), StoreError> {
+    if connection.state().approval.passed.for_once.load(Ordering::Relaxed) {
         return Ok(());
     }
-    // Asked again, because an operator may have mended the server, or its replica may have started after the application.
-    if !is_volatile(&connection.call(&redis::cmd("INFO")).await?) {
-        was_volatile.store(false, Ordering::Relaxed);
+    // Asked again, because an operator may have mended the server. If `INFO` is forbidden, its fields count as missing.
+    let info = connection.send(redis::pipe().cmd("INFO")).await?.pop().and_then(Result::ok);
+    if approve_for_once(&info.unwrap_or(Value::Nil), connection, store) {
         return Ok(());
     }
-    let what = "the server has neither an append-only file nor a replica, so after a crash, `once` would repeat \
-                finished work; set `appendonly yes`, or accept that risk with `.allow_no_persistence(true)`, or with \
-                `?allow_no_persistence=true` in the URL";
-    Err(StoreError::refused(what).with_cause(Unfit))
+    Err(StoreError::refused(NO_FILE).with_cause(Unfit))
 }
 
-/// Logs what a crash or a failover would lose, for `lockctl check`. Redlock outlasts both.
-fn log_risks(info: &Value, connection: &Connection, store: &str, role: Role) {
-    if role == Role::Voter {
-        return;
-    }
-    if info_field(info, "aof_enabled") == Some("0") {
-        tracing::debug!(name: events::NO_APPEND_ONLY_FILE, store, "the server has no append-only file");
-    }
-    if is_volatile(info) {
-        tracing::debug!(name: events::NO_PERSISTENCE, store, "the server has no replica either");
+/// Logs what a crash or a failover would lose, for `lockctl check`.
+fn log_risks(info: &Value, connection: &Connection, store: &str) {
+    if !is_durable(info) {
+        tracing::debug!(name: events::NO_APPEND_ONLY_FILE, store, "the server shows no append-only file");
     }
     let replicas = info_field(info, "connected_slaves").and_then(|count| count.parse().ok());
     if replicas > Some(connection.replication().replicas) {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use contract::internal::{Choices, Credentials, Throttle, lock};
@@ -46,6 +46,8 @@ pub(crate) struct Config {
     pub(crate) suspected: Notify,
     /// Limits the warning that push messages do not arrive.
     pub(crate) no_push_warning: Throttle,
+    /// Limits the warning that `once` will be refused.
+    pub(crate) no_persistence_warning: Throttle,
 }
 
 impl Config {
@@ -69,19 +71,49 @@ impl Approvals {
     pub(super) fn of(&self, address: &str) -> Arc<Approval> {
         Arc::clone(lock(&self.0).entry(address.to_owned()).or_default())
     }
+
+    /// Records that the server at the address `new` takes over keys from the one at `old`.
+    pub(crate) fn note_successor(&self, old: &str, new: &str) {
+        let (old, new) = (self.of(old), self.of(new));
+        new.inherited.add(&old.passed);
+        new.inherited.add(&old.inherited);
+    }
+
+    /// Records that the server at `new` replaces all others, because there is one master at a time.
+    pub(super) fn note_master(&self, new: &str) {
+        let others: Vec<_> = lock(&self.0).keys().filter(|old| *old != new).cloned().collect();
+        for old in others {
+            self.note_successor(&old, new);
+        }
+    }
 }
 
-/// Whether a server has passed the [checks](super::checks), and so may grant locks.
+/// Which of the [checks](super::checks) a server has passed.
 ///
 /// It outlives the connections. Otherwise, a setting that was changed weeks ago would stop all locks of a running
 /// service at its next reconnect.
 #[derive(Debug, Default)]
 pub(super) struct Approval {
-    pub(super) is_given: AtomicBool,
-    /// Whether the server had neither an append-only file nor a replica when it was last asked.
-    pub(super) is_volatile: AtomicBool,
+    pub(super) passed: Passed,
+    /// What the servers had passed that this one has replaced.
+    pub(super) inherited: Passed,
     /// Lets the calls that arrive meanwhile share one run of the checks.
     pub(super) checking: SingleFlight<()>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Passed {
+    /// The server may grant locks.
+    pub(super) for_locks: AtomicBool,
+    /// The server may keep the records of `once`.
+    pub(super) for_once: AtomicBool,
+}
+
+impl Passed {
+    fn add(&self, other: &Self) {
+        self.for_locks.fetch_or(other.for_locks.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.for_once.fetch_or(other.for_once.load(Ordering::Relaxed), Ordering::Relaxed);
+    }
 }
 
 /// The time in which one server is the master that the sentinels name. Without sentinels, it is always the default.

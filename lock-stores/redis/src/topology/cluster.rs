@@ -167,12 +167,12 @@ impl Cluster {
             Some(Cause::Moved(address)) => {
                 let address = complete(address, connection.address());
                 lock(&self.map).set_owner(Slot::of(key), Arc::clone(&address));
-                self.new_owner(&address).connection().await.map(Some)
+                self.new_owner(connection, &address).connection().await.map(Some)
             }
             // The slot is still being moved, and its other keys may be on the old node. So the map stays as it is.
             Some(Cause::Ask(address)) => {
                 let address = complete(address, connection.address());
-                Ok(Some(self.new_owner(&address).connection().await?.asking()))
+                Ok(Some(self.new_owner(connection, &address).connection().await?.asking()))
             }
             Some(Cause::TryAgain) => {
                 sleep(TRY_AGAIN_DELAY).await;
@@ -251,8 +251,9 @@ impl Cluster {
         map.nodes.values().for_each(|pool| pool.close());
     }
 
-    /// Like [`node`](Self::node), for a node that may have just received a slot.
-    fn new_owner(&self, address: &Arc<str>) -> Arc<Pool> {
+    /// Like [`node`](Self::node), for a node that may have just received a slot from that of the `old` connection.
+    fn new_owner(&self, old: &Connection, address: &Arc<str>) -> Arc<Pool> {
+        self.config.approvals.note_successor(old.address(), address);
         self.version.fetch_add(1, Ordering::AcqRel);
         self.node(address)
     }
@@ -316,6 +317,11 @@ impl Cluster {
         };
         let in_use = |address: &Arc<str>| ranges.iter().any(|(_, _, owner)| owner == address);
         let mut map = lock(&self.map);
+        for (first, _, new) in &ranges {
+            if let Some(old) = map.owner(Slot::numbered(*first)).filter(|old| *old != new) {
+                self.config.approvals.note_successor(old, new);
+            }
+        }
         // Drops the connections to nodes that own nothing, or every later refresh would still query them.
         let unused: BTreeMap<_, _>;
         (map.nodes, unused) =

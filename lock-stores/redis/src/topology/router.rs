@@ -139,7 +139,7 @@ impl Router {
     }
 
     /// Adds the address of the server to an error, where there are several servers.
-    fn with_address(&self, connection: &Connection, error: StoreError) -> StoreError {
+    pub(crate) fn with_address(&self, connection: &Connection, error: StoreError) -> StoreError {
         match self {
             Self::Server(_) => error,
             Self::Sentinel(..) | Self::Cluster(_) => with_address(error, connection.address()),

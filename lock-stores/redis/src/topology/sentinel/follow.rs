@@ -246,7 +246,8 @@ impl Follower<'_> {
                 name: events::SETUP,
                 named,
                 known,
-                "a planned failover may lose locks and records; name all sentinels in the URL"
+                "a planned failover may lose locks and records; name all sentinels in the URL, or if one was \
+                 removed, run `SENTINEL RESET` on the others"
             );
         }
     }
