@@ -21,7 +21,7 @@ use crate::keys::{Key, Keys};
 use crate::model::Lock;
 use crate::template::Part;
 
-const ADVICE: &str = "two_functions_with_once_have_this_key__give_each_its_own";
+const ADVICE: &str = "two_functions_with_once_have_this_key__if_both_do_the_same_work_wrap_it_in_the_key_macro__otherwise_give_each_its_own";
 
 /// Generates `claim_key!(NAME function)`, where `NAME` is the name of the macro to define, at the place of the key.
 pub(crate) fn claim(lock: &Lock, func: &Func) -> Option<TokenStream> {

@@ -79,10 +79,10 @@ impl KeyParts {
     /// Notes whether the value from the byte `start` on is missing, and masks it. It had `bytes` before escaping.
     fn examine_value(mut self, start: usize, bytes: usize) -> Self {
         let value = &self.key[start..];
+        if NO_VALUE.contains(&value) {
+            self.flaw.get_or_insert(Flaw::NoValue);
+        }
         if let Some(end) = shown_end(value, value.len() - bytes) {
-            if NO_VALUE.contains(&value) {
-                self.flaw.get_or_insert(Flaw::NoValue);
-            }
             self.masked.extend([&self.key[self.masked_until..start], "…", end]);
             self.masked_until = self.key.len();
         }
@@ -166,8 +166,11 @@ mod tests {
         for (value, shown) in [
             ("123456789", "123456789"),
             ("-7", "-7"),
-            ("1234567890", "…"),
-            ("ada@example.com", "…"),
+            ("1000000001", "…01"),
+            ("ORD-2027-00123", "…123"),
+            ("ada@a.b", "…"),
+            ("ada@a.bc", "…bc"),
+            ("6fa459ea-ee8a-3ca4-894e-db77e160355e", "…355e"),
             ("::::::", "…"),
             ("grace@example.org", "….org"),
             ("ääääääääääääääöü", "…ääöü"),

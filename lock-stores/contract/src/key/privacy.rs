@@ -10,8 +10,9 @@ use super::{Key, KeyExt as _};
 
 /// A number with more digits may be that of a telephone or of a card.
 const MAX_DIGITS: usize = 9;
-/// A value with at least this many characters shows its [last few](SHOWN_END), which leaves most of it unknown.
-const LONG_VALUE: usize = 16;
+/// A value with at least this many characters shows its last quarter, which leaves most of it unknown.
+const LONG_VALUE: usize = 8;
+/// The most characters that a value shows.
 const SHOWN_END: usize = 4;
 
 static HIDES_KEYS: AtomicBool = AtomicBool::new(false);
@@ -42,8 +43,8 @@ pub fn hide_keys() {
 
 /// Shows whole keys in error messages and log events from now on, in the whole process, unless [`hide_keys`] is called too.
 ///
-/// By default, they show the fixed text of a template, and numbers of up to nine digits. A value of 16 characters or more
-/// shows its last four, and any other shows as `…`.
+/// By default, they show the fixed text of a template, and numbers of up to nine digits. A value of eight characters or more
+/// shows its last quarter, but at most four characters. Any other shows as `…`.
 ///
 /// ```
 /// # use lock_runtime::{LockError, LockManager, key};
@@ -95,7 +96,7 @@ pub(super) fn shown_end(value: &str, added: usize) -> Option<&str> {
     if digits.len() <= MAX_DIGITS && digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let is_long = value.chars().count() >= LONG_VALUE + added;
-    let start = value.char_indices().nth_back(SHOWN_END - 1).filter(|_| is_long);
-    Some(start.map_or("", |(start, _)| &value[start..]))
+    let length = value.chars().count().saturating_sub(added);
+    let shown = if length < LONG_VALUE { 0 } else { SHOWN_END.min(length / 4) };
+    Some(value.char_indices().rev().take(shown).last().map_or("", |(start, _)| &value[start..]))
 }
