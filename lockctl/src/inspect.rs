@@ -15,7 +15,7 @@ use crate::note;
 use crate::output::{
     TITLE, count_text, cut, ends_in, escape_controls, holder_json, json_line, print, printable,
 };
-use crate::search::hint_for_key;
+use crate::search::{hint_for_key, refuse_masked};
 
 /// The most processes that are looked up. Each look-up lists all connections of the server, which
 /// would be a heavy load for a lock with thousands of readers.
@@ -34,6 +34,7 @@ pub(crate) async fn inspect(
     let mut lines = Vec::new();
     let mut fields = json!({"key": key.as_str(), "holder": null});
     let held = locks.inspect(&key).await?;
+    let record = locks.record(&key).await;
     if let Some(held) = &held {
         let processes = Processes::look_up(locks, &key, held).await;
         let details = if long { Some(Details::look_up(locks, &key, held).await?) } else { None };
@@ -43,9 +44,12 @@ pub(crate) async fn inspect(
             details.add_to(&mut fields, held);
         }
     } else {
+        if !matches!(record, Ok(Some(_))) {
+            refuse_masked(&key, key_prefix, "list")?;
+        }
         report(&format!("the lock {key:?} is free"));
     }
-    match locks.record(&key).await {
+    match record {
         Ok(left) => {
             fields["done_for_ms"] = json!(left.map(|left| left.as_millis()));
             if let Some(left) = left {

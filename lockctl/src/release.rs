@@ -8,7 +8,7 @@ use lock_runtime::{Holder, Key, LockManager};
 
 use crate::log::report;
 use crate::output::holder_name;
-use crate::search::hint_for_key;
+use crate::search::{hint_for_key, refuse_masked};
 
 /// Takes a lock away from the holder with this token, or from the current holder without one.
 pub(crate) async fn release(
@@ -26,6 +26,7 @@ pub(crate) async fn release(
             Some(holder) if is_confirmed(&key, &holder)? => holder.token.into(),
             Some(_) => return Ok(1),
             None => {
+                refuse_masked(&key, key_prefix, "list")?;
                 report(&format!("the lock {key:?} is free"));
                 hint_for_key(locks, &key, key_prefix, "list").await;
                 return Ok(1);
@@ -34,6 +35,7 @@ pub(crate) async fn release(
     };
     let is_released = locks.force_release(&key, &token).await?;
     if !is_released {
+        refuse_masked(&key, key_prefix, "list")?;
         report(&format!("the lock {key:?} is not held by {token}"));
         hint_for_key(locks, &key, key_prefix, "list").await;
     } else if locks.are_connected(&[&token]).await == [Some(true)] {
@@ -51,6 +53,7 @@ pub(crate) async fn forget(
     let key = Key::from(key);
     let was_done = locks.forget(&key).await?;
     if !was_done {
+        refuse_masked(&key, key_prefix, "records")?;
         report(&format!("the lock {key:?} has no record"));
         hint_for_key(locks, &key, key_prefix, "records").await;
     }

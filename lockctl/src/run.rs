@@ -38,7 +38,7 @@ use self::acquire::{Wait, request};
 use self::args::{Exec, Run};
 use self::processes::Processes;
 use self::signals::Signals;
-use crate::exit::{LOST, UNAVAILABLE, Usage};
+use crate::exit::{LOST, UNAVAILABLE};
 use crate::log::{report, report_error};
 use crate::store::Store;
 
@@ -54,11 +54,7 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the command, and returns the exit code.
 pub(crate) async fn run(store: &Store, options: &Run) -> Result<u8, Error> {
-    // A healthy lease can be down to about a quarter of its ttl when it is renewed. With a longer
-    // grace, `nearly_lost` would stop the command just before an ordinary renewal.
-    if options.grace() > options.ttl / 5 {
-        return Err(Usage::new("`--grace` is longer than a fifth of the ttl").into());
-    }
+    options.check_ttl()?;
     let url = store.url()?;
     let builder = store.builder()?;
     let wait = Wait::start(options.wait);

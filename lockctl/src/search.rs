@@ -16,6 +16,7 @@ use indicatif::ProgressBar;
 use lock_runtime::{Key, LockError, LockManager};
 use wildmatch::WildMatch;
 
+use crate::exit::Usage;
 use crate::log::report;
 
 /// The most spellings of a key that are tried. Each costs requests, and their number grows with the square of the
@@ -74,6 +75,20 @@ pub(crate) async fn matching_or_hint<T>(
         }
     }
     Ok(found)
+}
+
+/// Fails for a key under which a command has found nothing, if it is masked as in a log. The command would otherwise
+/// report a lock as free that is held under the whole key. `listing` is the command that takes a pattern.
+pub(crate) fn refuse_masked(key: &Key, key_prefix: &str, listing: &str) -> Result<(), Usage> {
+    if !key.as_str().contains('…') {
+        return Ok(());
+    }
+    let pattern =
+        without_prefix(key.as_str(), key_prefix).unwrap_or(key.as_str()).replace('…', "*");
+    Err(Usage::new(format!(
+        "the key {key:?} is masked, as in a log; to find the whole key, try {listing} {}",
+        quoted(&pattern)
+    )))
 }
 
 /// Gives a hint for a key under which a command has found nothing, if another spelling has a holder or a record.

@@ -42,6 +42,12 @@ async fn tells_failures_apart_by_exit_codes() {
         (&["run", "--key", "k", "--ttl", "1", "--", "true"], 64, "--ttl"),
         (&["run", "--key", "k", "--ttl", "1ms", "--", "true"], 64, "250"),
         (&["run", "--key", "k", "--ttl", "6s", "--grace", "5s", "--", "true"], 64, "--grace"),
+        (
+            &["run", "--key", "k", "--min-hold", "5m", "--", "true"],
+            64,
+            "default ttl of 30s; add `--ttl 5m`",
+        ),
+        (&["run", "--key", "k", "--grace", "18s", "--", "true"], 64, "add `--ttl 1m30s`"),
         (&["run", "--key", "k"], 64, "COMMAND"),
         (&["run", "--key", "k", "--wait", "forver", "--", "true"], 64, "takes `forever`"),
         (&["--url", "memory://", "run", "--key", "k", "--", "true"], 64, "name a server"),

@@ -38,6 +38,24 @@ async fn runs_in_a_pid_namespace() {
     assert_eq!(run_in(&PID_NAMESPACE).await, (Some(3), String::new()));
 }
 
+/// In a PID namespace, the script can choose the id of the next process.
+#[tokio::test]
+async fn spares_the_heir_of_the_killers_id_in_a_pid_namespace() {
+    let script = r#"
+        folder=$(mktemp -d) && mkfifo "$folder/end"
+        "$1" run --key k -- sh -c 'touch "$0/began"; cat "$0/end"' "$folder" & tool=$!
+        until [ -e "$folder/began" ]; do sleep 0.05; done
+        killer=$(pgrep -P $tool -f kill-orphans) && kill -9 $killer
+        while [ -e /proc/$killer ]; do sleep 0.05; done
+        echo $((killer - 1)) >/proc/sys/kernel/ns_last_pid
+        sleep 600 & heir=$!
+        : >"$folder/end"; wait $tool; rm -r "$folder"
+        kill $heir; wait $heir 2>/dev/null
+        echo "status $? $((heir - killer))""#;
+    let (_, output) = run_in(&[&PID_NAMESPACE[..], &["sh", "-c", script, "sh"]].concat()).await;
+    assert!(output.ends_with("status 143 0"), "{output}");
+}
+
 /// The first process adopts all orphans anyway, and its end kills all others.
 #[tokio::test]
 async fn runs_without_the_options_in_a_pid_namespace() {

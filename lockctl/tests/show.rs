@@ -69,6 +69,33 @@ async fn shows_no_control_characters_of_a_key() {
 }
 
 #[tokio::test]
+async fn says_how_to_find_a_key_that_is_masked() {
+    let redis = Server::start().await;
+    let run = async |line: &str| {
+        let line = format!("--prefix lock: {line}");
+        let (code, lines) = output(&redis, &line.split(' ').collect::<Vec<_>>()).await;
+        (code, lines.join("\n"))
+    };
+    for (line, listing) in [
+        ("inspect lock:order:…123", "list"),
+        ("inspect order:…123", "list"),
+        ("release order:…123 --force", "list"),
+        ("release order:…123 --token other", "list"),
+        ("forget order:…123", "records"),
+    ] {
+        let (code, text) = run(line).await;
+        assert!(
+            text.contains("is masked") && text.ends_with(&format!("{listing} 'order:*123'")),
+            "{text}"
+        );
+        assert!(code == Some(64) && !text.contains("is free"), "{line}: {text}");
+    }
+    // A real key may have that character too.
+    assert_eq!(run("run --key more… --min-hold 30s -- true").await.0, Some(0));
+    assert_eq!(run("inspect more…").await.0, Some(0));
+}
+
+#[tokio::test]
 async fn prints_completions() {
     let (code, lines) = output(&Server::start().await, &["completions", "bash"]).await;
     assert_eq!(code, Some(0));

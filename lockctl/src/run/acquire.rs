@@ -95,5 +95,5 @@ pub(super) fn request(locks: &LockManager, options: &Run) -> LockRequest {
     if let Some(least) = options.min_hold {
         request = request.min_hold(least);
     }
-    request.ttl(options.ttl)
+    request.ttl(options.ttl())
 }

@@ -4,9 +4,10 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
+use humantime::format_duration;
 
 use crate::duration::parse_duration;
-use crate::exit::BUSY;
+use crate::exit::{BUSY, Usage};
 
 /// The description of `lockctl run`.
 pub(crate) const ABOUT: &str = "\
@@ -26,6 +27,7 @@ If the lock cannot be kept, the command is stopped, with all that it has started
 
 If lockctl itself is killed, the command and the processes that it has started are killed too.";
 
+const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// The longest `max_hold` that the library allows.
 const LONGEST_HOLD: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -48,9 +50,9 @@ pub(crate) struct Run {
     #[arg(long, conflicts_with = "permits")]
     pub(crate) shared: bool,
 
-    /// How long the lock stays taken if this process dies
-    #[arg(long, value_parser = parse_duration, default_value = "30s")]
-    pub(crate) ttl: Duration,
+    /// How long the lock stays taken if this process dies [default: 30s]
+    #[arg(long, value_parser = parse_duration)]
+    ttl: Option<Duration>,
 
     /// How long to wait for the store and the lock: a duration, or `forever`
     #[arg(long, value_parser = parse_wait, default_value = "0s")]
@@ -70,7 +72,7 @@ pub(crate) struct Run {
     #[arg(long, value_parser = parse_duration)]
     max_hold: Option<Duration>,
 
-    /// Keep the lock for at least this time, even if the command ends earlier
+    /// Keep the lock for at least this time, even if the command ends earlier. At most the ttl
     #[arg(long, value_parser = parse_duration)]
     pub(crate) min_hold: Option<Duration>,
 
@@ -85,10 +87,34 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    pub(crate) fn ttl(&self) -> Duration {
+        self.ttl.unwrap_or(DEFAULT_TTL)
+    }
+
+    /// Fails if the ttl is too short for another option. It is not raised unasked, because that would also prolong the
+    /// grace, and the time for which a crash keeps the lock.
+    pub(crate) fn check_ttl(&self) -> Result<(), Usage> {
+        let needs = [
+            ("`--min-hold` is longer than", self.min_hold.unwrap_or_default()),
+            // A healthy lease can be down to about a quarter of its ttl when it is renewed. With a longer grace, the
+            // command would be stopped just before an ordinary renewal.
+            ("`--grace` is longer than a fifth of", self.grace().saturating_mul(5)),
+        ];
+        let Some((problem, needed)) = needs.into_iter().find(|(_, needed)| *needed > self.ttl())
+        else {
+            return Ok(());
+        };
+        let needed = format_duration(needed).to_string().replace(' ', "");
+        Err(Usage::new(match self.ttl {
+            Some(_) => format!("{problem} the ttl; write `--ttl {needed}`"),
+            None => format!("{problem} the default ttl of {DEFAULT_TTL:?}; add `--ttl {needed}`"),
+        }))
+    }
+
     /// Returns the time between SIGTERM and SIGKILL. The default stays below the fifth of the ttl
     /// that `run` allows.
     pub(crate) fn grace(&self) -> Duration {
-        self.grace.unwrap_or(self.ttl / 6)
+        self.grace.unwrap_or(self.ttl() / 6)
     }
 
     /// Returns the time until SIGTERM. The library's `max_hold` is this plus the grace, and must not exceed 24 hours, so

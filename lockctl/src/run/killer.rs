@@ -20,7 +20,11 @@ const INTERVAL: Duration = Duration::from_millis(50);
 
 /// The running killer. It acts when its standard input closes, which happens when this process dies.
 #[derive(Debug)]
-pub(super) struct Killer(Child);
+pub(super) struct Killer {
+    child: Child,
+    /// Whether it has died and was reaped with the orphans. Another process may have its id by now.
+    pub(super) is_reaped: bool,
+}
 
 impl Killer {
     /// Starts the killer, and marks the command. Each run has its own mark, so the command of a nested run also
@@ -31,16 +35,18 @@ impl Killer {
         let mut killer = Command::new("/proc/self/exe");
         // In its own group, because `timeout -s KILL` and `kill -9 %1` reach all of ours.
         killer.args(["kill-orphans", &run.to_string()]).process_group(0);
-        killer.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self)
+        let child =
+            killer.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        Ok(Self { child, is_reaped: false })
     }
 
     pub(super) fn pid(&self) -> Pid {
-        Pid::from_child(&self.0)
+        Pid::from_child(&self.child)
     }
 
     /// Lets the killer kill the command's process group too, which reaches a step that has cleared its environment.
     pub(super) fn add_group(&mut self, group: Pid) -> io::Result<()> {
-        self.0
+        self.child
             .stdin
             .as_mut()
             .map_or(Ok(()), |pipe| pipe.write_all(&group.as_raw_pid().to_ne_bytes()))
@@ -50,9 +56,11 @@ impl Killer {
 /// Ends the killer before its input ends, so that it kills nothing.
 impl Drop for Killer {
     fn drop(&mut self) {
-        // These fail only if it has gone already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        if !self.is_reaped {
+            // These fail only if it has gone already.
+            let _ = self.child.kill();
+            let _ = self.child.wait();
+        }
     }
 }
 

@@ -34,6 +34,8 @@ const KILL_LIMIT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Processes {
     command: Pid,
+    /// Whether the command was reaped. Another process may have its id by now.
+    is_reaped: bool,
     /// Whether the command has a process group of its own, through which one signal reaches its
     /// children too. With a terminal it stays in our group, which is the job that the shell knows.
     /// That holds in the background too, because `fg` may follow. In another group, the command could
@@ -92,6 +94,7 @@ impl Processes {
         }
         Ok(Self {
             command,
+            is_reaped: false,
             has_group,
             has_to_end: false,
             terminated_group: None,
@@ -105,7 +108,7 @@ impl Processes {
     /// Waits for the end of the command, but not of what it has started.
     pub(crate) async fn command_ended(&mut self) -> io::Result<WaitStatus> {
         loop {
-            match wait(WaitOptions::NOHANG)? {
+            match self.reap()? {
                 Some((pid, status)) if pid == self.command => {
                     // What is left after a normal end may be a daemon, which has to stay alive. Without the killer as a
                     // child, `descendants` also needs no scan.
@@ -121,6 +124,17 @@ impl Processes {
         }
     }
 
+    /// Removes the zombie of a child that has ended, if there is one. That frees its id, so no signal may go there again.
+    fn reap(&mut self) -> io::Result<Option<(Pid, WaitStatus)>> {
+        let Some((pid, status)) = wait(WaitOptions::NOHANG)? else { return Ok(None) };
+        self.is_reaped |= pid == self.command;
+        if let Some(killer) = &mut self.killer {
+            killer.is_reaped |= pid == killer.pid();
+        }
+        self.inherited.retain(|other| *other != pid);
+        Ok(Some((pid, status)))
+    }
+
     /// Returns whether the command, or a process that it has started, is still there.
     pub(crate) fn any_running(&self) -> bool {
         !descendants(&self.inherited).is_empty()
@@ -131,9 +145,15 @@ impl Processes {
         match signal {
             Signal::TERM | Signal::QUIT | Signal::INT => self.has_to_end = true,
             Signal::HUP => self.hung_up = Some(Instant::now()),
-            // SIGUSR1 and SIGUSR2 go to the command alone. They would kill children that do not
-            // handle them.
-            _ => return report_failed_signal(ignore_exited(kill_process(self.command, signal))),
+            _ => {}
+        }
+        // If the signal asks for a stop, `stop_leftovers` finds what the command has left behind.
+        if self.is_reaped {
+            return;
+        }
+        // These go to the command alone. They would kill children that do not handle them.
+        if matches!(signal, Signal::USR1 | Signal::USR2) {
+            return report_failed_signal(ignore_exited(kill_process(self.command, signal)));
         }
         if self.has_group {
             self.note_signal_to_group(signal, self.command.as_raw_pid());
@@ -209,7 +229,7 @@ impl Processes {
     /// Waits until all processes of the command have exited, and removes their zombies.
     async fn all_exited(&mut self) {
         loop {
-            match wait(WaitOptions::NOHANG) {
+            match self.reap() {
                 Ok(Some(_)) => {}
                 // Some child is still running. Only `/proc` can tell whether it belongs to the command.
                 Ok(None) if self.any_running() => {
