@@ -84,7 +84,7 @@ impl Shop {
         for seen in [&self.begun, &self.ended] {
             let mut seen = seen.lock().unwrap().clone();
             seen.sort_unstable();
-            assert_eq!(seen, Vec::from_iter(0..count), "{:?}", self.failures());
+            assert_eq!(seen, (0..count).collect::<Vec<_>>(), "{:?}", self.failures());
         }
     }
 
