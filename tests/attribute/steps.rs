@@ -184,6 +184,19 @@ async fn is_not_kept_out_by_a_lock_that_it_still_has_to_release() {
     }
 }
 
+/// The key has a token of this process that no release is pending for, as when a crash of the store has undone a release.
+#[tokio::test(start_paused = true)]
+async fn outwaits_a_lock_that_an_outage_has_left_behind() {
+    let shop = Shop::new();
+    let _left = shop.successor().locks.lock("ship:0").ttl(SECOND * 10).renew(false).await.unwrap();
+    let work = async || {
+        sleep(SECOND * 2).await;
+        shop.clone().ship(0, SECOND).await
+    };
+    join!(shop.run(work), shop.outage(SECOND, SECOND * 2));
+    shop.assert_steps(1);
+}
+
 #[tokio::test(start_paused = true)]
 async fn takes_a_lock_again_whose_grant_has_had_no_reply() {
     let shop = Shop::new();

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use contract::Key;
-use contract::internal::{KeyExt as _, StoreErrorExt as _, Throttle, now, retry};
+use contract::internal::{
+    KeyExt as _, StoreErrorExt as _, Throttle, connection_name, connection_name_of, now, retry,
+};
 
 use crate::error::LockError;
 use crate::guard::LockGuard;
@@ -57,24 +59,31 @@ impl RunScope {
     where
         F: Future<Output = Result<LockGuard, LockError>>,
     {
+        let backlog = self.manager.watchdog().backlog();
         let (mut outage, mut failed_at) = (None, None);
         loop {
             // Also asked before the request, because the release may arrive just after the store has replied `Busy`.
-            let was_releasing = self.is_releasing(keys, outage.is_some());
+            let was_releasing = backlog.has_any(keys);
             let error = match request().await {
-                Err(error @ LockError::Unavailable { .. }) if !is_refusal(&error) => {
+                Ok(guard) => return Ok(guard),
+                Err(error) => error,
+            };
+            let error = match &error {
+                LockError::Unavailable { source, .. } if !source.is_refused() => {
                     if self.warning.allows() {
                         tracing::warn!(key = %keys[0].logged(), %error, "the run waits for the store");
                     }
                     error
                 }
                 // The holder may be a failed attempt of this request, or an earlier call whose release has failed.
-                Err(busy @ LockError::Busy { .. })
-                    if was_releasing || self.is_releasing(keys, outage.is_some()) =>
+                LockError::Busy { holder, .. }
+                    if was_releasing
+                        || backlog.has_any(keys)
+                        || self.may_be_left_over(holder.as_deref()) =>
                 {
-                    outage.take().unwrap_or(busy)
+                    outage.take().unwrap_or(error)
                 }
-                result => return result,
+                _ => return Err(error),
             };
             // The time until the first failure is not counted, because the request may have spent it in a queue.
             let since = failed_at.replace(now()).unwrap_or_else(now);
@@ -86,12 +95,10 @@ impl RunScope {
         }
     }
 
-    /// Whether this manager may still have to release one of the `keys`.
-    fn is_releasing(&self, keys: &[Key], has_failed: bool) -> bool {
-        // After an acquire without a reply, a backend may keep repeating its release in the background. It reports only
-        // the number of those releases, and not their keys. So they count only if this request has itself failed.
-        self.manager.watchdog().backlog().has_any(keys)
-            || has_failed && self.manager.store().internals().pending_releases() > 0
+    /// Whether an outage may have left this `holder` behind, although the store has confirmed its release. An acquire can
+    /// be executed after its release, and a crash of the store can undo the latest releases.
+    fn may_be_left_over(&self, holder: Option<&str>) -> bool {
+        self.steps.has_waited() && holder.and_then(connection_name_of) == Some(connection_name())
     }
 
     /// Returns the `guard` of a step that may begin. Otherwise, this releases the lock and never returns, so that the
@@ -109,8 +116,4 @@ impl RunScope {
         drop(guard);
         pending().await
     }
-}
-
-fn is_refusal(error: &LockError) -> bool {
-    matches!(error, LockError::Unavailable { source, .. } if source.is_refused())
 }
