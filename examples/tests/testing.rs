@@ -103,3 +103,38 @@ async fn loss_on_redis_answers_503_after_the_charge() {
     assert_eq!(response.await.unwrap().status(), StatusCode::SERVICE_UNAVAILABLE);
     assert_eq!(provider.charged(), 1);
 }
+
+/// The fake of a provider that skips a charge whose idempotency key it has seen.
+#[derive(Clone, Default)]
+struct Bank(Arc<std::sync::Mutex<Vec<Option<String>>>>);
+
+impl Bank {
+    fn charge(&self, key: Option<String>) {
+        let mut charges = self.0.lock().unwrap();
+        if key.is_none() || !charges.contains(&key) {
+            charges.push(key);
+        }
+    }
+}
+
+#[redis_lock(key = "bill:<id>", ttl = "30s", wait = "1m", once = "7d", done = Ok(()), on_cancel = "finish")]
+async fn bill(bank: Bank, id: u32) -> Result<(), LockError> {
+    bank.charge(Some(format!("bill:{id}"))); // with `None`, the test fails
+    sleep(Duration::from_secs(1)).await; // the reply is on its way
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn charges_once_despite_a_crash() {
+    let (store, bank) = (TestStore::new(), Bank::default());
+    let crash = async {
+        sleep(Duration::from_millis(100)).await;
+        store.crash();
+    };
+
+    let (first, ()) = tokio::join!(store.manager().scope(bill(bank.clone(), 7)), crash);
+    store.peer().manager().scope(bill(bank.clone(), 7)).await.unwrap();
+
+    assert!(first.unwrap_err().is_lost());
+    assert_eq!(bank.0.lock().unwrap().len(), 1);
+}

@@ -67,8 +67,10 @@ impl LockManager {
     ///
     /// # Errors
     ///
-    /// [`LockError::NotConfigured`] when the URL cannot be used, an option that the store needs is missing, Redis may
-    /// evict locks or does not show its policy, or new tables in PostgreSQL would stop its logical replication.
+    /// [`LockError::NotConfigured`] when the URL cannot be used, or an option that the store needs is missing.
+    ///
+    /// [`LockError::UnfitServer`] when Redis may evict locks or does not show its policy, or new tables in PostgreSQL would
+    /// stop its logical replication.
     ///
     /// [`LockError::Unavailable`] when the server is unreachable, refuses the password, is not a Redis server, is a
     /// replica, lacks the required replicas, or does not run scripts.
@@ -197,6 +199,7 @@ impl Builder {
     /// assert_eq!(options.connect_timeout_for("redis://cache.example.com"), Duration::from_secs(20));
     /// ```
     #[must_use]
+    #[doc(hidden)] // for `lockctl`
     pub fn connect_timeout_for(&self, url: &str) -> Duration {
         let connect_timeout = self.options.connect_timeout.or_else(|| url::connect_timeout(url));
         Options { connect_timeout, ..Options::new(self.options.timeout) }.connect_limit()
@@ -464,7 +467,7 @@ impl Builder {
     /// store. While the store is unreachable, requests fail with [`LockError::Unavailable`].
     ///
     /// Each server has to pass the checks of [`connect`](Self::connect) before it grants its first lock. If it is
-    /// refused, as a Redis that may evict locks is, the request fails with [`LockError::NotConfigured`], and the next
+    /// refused, as a Redis that may evict locks is, the request fails with [`LockError::UnfitServer`], and the next
     /// one checks again.
     ///
     /// ```
@@ -581,6 +584,9 @@ fn log_process(manager: &LockManager) {
 
 /// Where locks are kept: a URL or, with the `redis` feature, a `redis::Client` with settings that a
 /// URL cannot express. The client has to come from version 1 of the `redis` crate.
+///
+/// **With a client, set `key_prefix`, `replicas` and the other options on the [`Builder`].** The `redis` crate drops the
+/// options of its URL that it does not know, so `?replicas=1` there has no effect, and causes no error.
 ///
 /// ```
 /// # use lock_runtime::{LockError, LockManager};

@@ -112,12 +112,22 @@ pub enum LockError {
         reason: Cow<'static, str>,
     },
 
-    /// There is no store to keep locks in: no manager is installed, the URL is invalid, an option is missing, the
-    /// server is set up in a way that would lose work, or the manager was shut down.
+    /// There is no store to keep locks in: no manager is installed, the URL is invalid, an option is missing, or the
+    /// manager was shut down.
     #[non_exhaustive]
     NotConfigured {
         /// What is missing, and how to provide it.
         reason: Cow<'static, str>,
+    },
+
+    /// The server is set up in a way that would lose work, such as a Redis that may evict locks. An operator can mend
+    /// that while the service runs. It is no outage, so never go on without the lock.
+    #[non_exhaustive]
+    UnfitServer {
+        /// The store's address, without its password.
+        store: Arc<str>,
+        /// What is wrong, and how to mend it.
+        reason: Box<str>,
     },
 
     /// The work was done before: the request has [`once`](crate::LockRequest::once), and found its record.
@@ -170,7 +180,7 @@ impl LockError {
             | Self::KeyOccupied { key, .. }
             | Self::InvalidOption { key, .. } => Some(key),
             Self::Unavailable { key, .. } => key.as_ref(),
-            Self::NotConfigured { .. } => None,
+            Self::NotConfigured { .. } | Self::UnfitServer { .. } => None,
         }
     }
 
@@ -327,6 +337,7 @@ impl fmt::Display for LockError {
                 write!(f, "lock {key:?} cannot be requested: {reason}")
             }
             Self::NotConfigured { reason } => write!(f, "no lock store: {reason}"),
+            Self::UnfitServer { store, reason } => write!(f, "{store} is refused: {reason}"),
         }
     }
 }

@@ -15,13 +15,14 @@
 //!
 //! [`turns`] is the queue inside the process, and [`duplicates`] lets the calls with `once` share a record.
 //! [`try_budget`] decides whether a call with several keys tries them together, and [`hot`] lines up the calls
-//! that pass a lock on to each other.
+//! that pass a lock on to each other. [`jobs`] refuses a second job with the same key.
 
 mod check;
 pub(crate) mod duplicates;
 pub(crate) mod hot;
 pub(crate) mod inspect;
 pub(crate) mod installed;
+pub(crate) mod jobs;
 pub(crate) mod shutdown;
 mod try_budget;
 mod turns;
@@ -35,6 +36,7 @@ use contract::{Key, Store, StoreError};
 
 use self::duplicates::Duplicates;
 use self::hot::HotLines;
+use self::jobs::Jobs;
 use self::shutdown::Activity;
 use self::try_budget::TryBudget;
 use self::turns::Turns;
@@ -75,12 +77,13 @@ struct ManagerParts {
     hot_lines: HotLines,
     try_budget: TryBudget,
     duplicates: Duplicates,
+    jobs: Jobs,
     activity: Activity,
 }
 
 impl LockManager {
     pub(crate) fn new(store: Arc<dyn Store>, timeout: Duration, key_prefix: Box<str>) -> Self {
-        Self(Arc::new_cyclic(|parts: &Weak<ManagerParts>| ManagerParts {
+        let parts = Arc::new_cyclic(|parts: &Weak<ManagerParts>| ManagerParts {
             meter: Arc::new(Meter::new(store.name())),
             watchdog: Watchdog::new(Arc::clone(&store), Clock::of_runtime()),
             // Without a queue in the store, requests of one process would only take votes from each other.
@@ -91,8 +94,14 @@ impl LockManager {
             hot_lines: HotLines::default(),
             try_budget: TryBudget::new(),
             duplicates: Duplicates::default(),
+            jobs: Jobs::default(),
             activity: Activity::new(parts.as_ptr().addr()),
-        }))
+        });
+        // Weak, because the manager owns its store.
+        let weak = Arc::downgrade(&parts);
+        let stop = move || weak.upgrade().into_iter().for_each(|parts| Self(parts).stop_at_once());
+        parts.store.internals().on_crash(Box::new(stop));
+        Self(parts)
     }
 
     /// Returns what this manager has done since it was created. The `metrics` feature has more detail.
@@ -167,10 +176,10 @@ impl LockManager {
         mut source: StoreError,
     ) -> LockError {
         if source.find_cause::<Unfit>().is_some() {
-            return LockError::not_configured(format!(
-                "{} is refused: {source}",
-                self.store_name()
-            ));
+            return LockError::UnfitServer {
+                store: self.store_name(),
+                reason: source.to_string().into(),
+            };
         }
         if source.is_timeout() {
             let limit =
@@ -190,6 +199,10 @@ impl LockManager {
 
     pub(crate) fn duplicates(&self) -> &Duplicates {
         &self.0.duplicates
+    }
+
+    pub(crate) fn jobs(&self) -> &Jobs {
+        &self.0.jobs
     }
 
     pub(crate) fn meter(&self) -> &Arc<Meter> {

@@ -45,7 +45,7 @@ use futures_util::FutureExt as _;
 
 pub use self::job::{Job, Run};
 pub use self::leader::{Lead, Term};
-use crate::error::LockError;
+use crate::error::{LockError, LossCause};
 use crate::manager::LockManager;
 
 /// The delay after a failure. It does not grow, because the work stands still until an instance tries again.
@@ -127,10 +127,8 @@ async fn unless_stopping<F: IntoFuture>(locks: &LockManager, step: F) -> Result<
 /// would look healthy after the repair, and do nothing.
 fn end_at_mistake(error: LockError) -> Result<LockError, End> {
     match error {
-        // `NotConfigured` is a refused server, which an operator can mend. Its other causes end the loop elsewhere: a
-        // shutdown in `unless_stopping`, and a fork in `run_loop`.
         LockError::Unavailable { .. }
-        | LockError::NotConfigured { .. }
+        | LockError::UnfitServer { .. }
         | LockError::Lost { .. }
         | LockError::KeyOccupied { .. } => Ok(error),
         mistake => Err(End::Mistake(mistake)),
@@ -148,6 +146,12 @@ async fn run_loop(
         Ok(()) => work.await,
         Err(mistake) => Err(End::Mistake(mistake)),
     };
+    if locks.store().internals().has_crashed() {
+        return Err(LockError::Lost {
+            key: locks.prefixed(key.clone()),
+            cause: LossCause::ShutDown,
+        });
+    }
     let Err(End::Mistake(error)) = end else { return Ok(()) };
     tracing::error!(key = %key.logged(), %error, "the job or leader has ended, because a retry cannot help");
     Err(error)

@@ -69,9 +69,7 @@ const RISKS: [(&str, &str, &str); 2] = [
 /// Runs the check, and returns the exit code.
 pub(crate) async fn check(store: &Store, ttl: Duration, json: bool) -> Result<u8, Error> {
     let mut table = Table { json, code: 0 };
-    // Creating a manager finds the mistakes in the URL and the options. Any later `NotConfigured` is about the server.
-    let second = store.builder()?.allow_no_persistence(true).connect_lazy(store.url()?)?;
-    let trials = match Trials::connect(store, second, ttl).await {
+    let trials = match Trials::connect(store, ttl).await {
         Ok(trials) => trials,
         Err(error) => {
             // `main` does the same for the errors that are returned.
@@ -203,5 +201,9 @@ fn further_users(row: &str) -> &'static str {
 }
 
 fn is_in_arguments(error: &Error) -> bool {
-    error.is::<Usage>() || matches!(error.downcast_ref(), Some(LockError::InvalidKey { .. }))
+    error.is::<Usage>()
+        || matches!(
+            error.downcast_ref(),
+            Some(LockError::InvalidKey { .. } | LockError::NotConfigured { .. })
+        )
 }

@@ -33,7 +33,7 @@ pub(crate) fn fail(error: &Error) -> u8 {
     report_error(error.as_ref());
     match error.downcast_ref::<LockError>() {
         Some(LockError::Busy { .. }) => BUSY,
-        Some(LockError::Unavailable { .. }) => UNAVAILABLE,
+        Some(LockError::Unavailable { .. } | LockError::UnfitServer { .. }) => UNAVAILABLE,
         Some(LockError::Lost { .. }) => LOST,
         Some(_) => USAGE,
         None if error.is::<Usage>() => USAGE,

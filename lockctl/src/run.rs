@@ -38,7 +38,7 @@ use self::acquire::{Wait, request};
 use self::args::{Exec, Run};
 use self::processes::Processes;
 use self::signals::Signals;
-use crate::exit::{LOST, UNAVAILABLE};
+use crate::exit::LOST;
 use crate::log::{report, report_error};
 use crate::store::Store;
 
@@ -69,13 +69,7 @@ pub(crate) async fn run(store: &Store, options: &Run) -> Result<u8, Error> {
         builder.connect(url).await
     };
     let locks = select! {
-        locks = wait.retry(connect) => match locks {
-            // A lazy manager finds the mistakes in the URL and the options, so this error is about the server.
-            Err(error @ LockError::NotConfigured { .. }) if builder.clone().connect_lazy(url).is_ok() => {
-                return Ok(refused_server(&error));
-            }
-            locks => locks?,
-        },
+        locks = wait.retry(connect) => locks?,
         signal = signals.next() => return Ok(code_of_signal(signal.as_raw())),
     };
     let acquire = async {
@@ -96,18 +90,11 @@ pub(crate) async fn run(store: &Store, options: &Run) -> Result<u8, Error> {
     code
 }
 
-/// Reports that the library refuses the server, and returns the exit code.
-fn refused_server(error: &LockError) -> u8 {
-    report_error(error);
-    UNAVAILABLE
-}
-
 /// Reports why the command does not run, and returns the exit code.
 fn skip(error: LockError, options: &Run, is_nested: bool) -> Result<u8, Error> {
     let code = match error {
         LockError::Done { .. } => 0,
         LockError::Busy { .. } => options.busy_exit_code,
-        LockError::NotConfigured { .. } => return Ok(refused_server(&error)),
         _ => return Err(error.into()),
     };
     // Other data under the key, such as a cache entry, may block every run. Even `--quiet` has to report that.

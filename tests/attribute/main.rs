@@ -4,6 +4,7 @@
 
 mod arguments;
 mod coverage;
+mod crash;
 mod durations;
 mod early_exit;
 mod futures;

@@ -26,9 +26,9 @@ impl From<&LockError> for ErrorResponse {
             LockError::Unavailable { source, .. } if source.is_refused() => {
                 (500, "internal server error")
             }
-            LockError::Unavailable { .. } | LockError::NotConfigured { .. } => {
-                (503, "temporarily unavailable; try again later")
-            }
+            LockError::Unavailable { .. }
+            | LockError::NotConfigured { .. }
+            | LockError::UnfitServer { .. } => (503, "temporarily unavailable; try again later"),
             LockError::InvalidKey { .. } => (400, "a value in this request is missing or too long"),
             LockError::AlreadyHeld { .. }
             | LockError::KeyOccupied { .. }

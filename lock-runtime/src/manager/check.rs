@@ -56,7 +56,8 @@ impl LockManager {
     ///
     /// [`LockError::Unavailable`] when the store refuses the lock or its release, or has not confirmed both within
     /// three times the manager's [timeout](crate::Builder::timeout). That limit grows while the store's replies are
-    /// late. [`LockError::NotConfigured`] when the server's set-up is refused, and as soon as a shutdown has begun.
+    /// late. [`LockError::UnfitServer`] when the server's set-up is refused. [`LockError::NotConfigured`] as soon as a shutdown
+    /// has begun.
     ///
     /// # Cancel safety
     ///

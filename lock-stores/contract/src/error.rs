@@ -68,7 +68,7 @@ struct TimedOut;
 pub struct ForbiddenCommand;
 
 /// The typed cause of an error that means "the server is set up in a way that we refuse". The caller gets
-/// `NotConfigured`, because a program may take `Unavailable` for an outage, and go on without its lock.
+/// `UnfitServer`, because a program may take `Unavailable` for an outage, and go on without its lock.
 #[derive(Debug)]
 pub struct Unfit;
 

@@ -46,17 +46,14 @@ pub(super) struct Trials<'a> {
 }
 
 impl<'a> Trials<'a> {
-    /// Connects the first client. The `second` is lazy, so that fewer connections are open during `exclusion`, in case the
+    /// Connects the first client. The second is lazy, so that fewer connections are open during `exclusion`, in case the
     /// server has few left.
-    pub(super) async fn connect(
-        store: &'a Store,
-        second: LockManager,
-        ttl: Duration,
-    ) -> Result<Self, Error> {
+    pub(super) async fn connect(store: &'a Store, ttl: Duration) -> Result<Self, Error> {
         let stem = format!("lockctl-check:{}:", Token::random()?);
         // At most ten seconds, or the check would take many minutes.
         let pace = store.timeout().clamp(Duration::from_secs(1), Duration::from_secs(10));
         let first = connect(store).await?;
+        let second = store.builder()?.allow_no_persistence(true).connect_lazy(store.url()?)?;
         Ok(Self { store, first, second, stem, pace, ttl })
     }
 

@@ -299,7 +299,7 @@ async fn adds_no_table_to_a_publication() {
             (patient().connect(&url).await, patient().connect_lazy(&url).unwrap());
         if !is_upgraded {
             for error in [connected.unwrap_err(), lazy.lock("k").await.unwrap_err()] {
-                let LockError::NotConfigured { reason, .. } = error else { panic!("{error}") };
+                let LockError::UnfitServer { reason, .. } = error else { panic!("{error}") };
                 assert!(
                     reason.contains(&format!("`of_{name}`")) && reason.contains("subscriber"),
                     "{reason}"

@@ -25,7 +25,7 @@ async fn assert_refused(mistakes: &[(String, &str)]) {
             !error.as_ref().is_some_and(|error| {
                 let text = format!("{error} {error:?}");
                 // A lazy manager makes the checks of `connect` before its first grant.
-                let is_unfit = matches!(error, LockError::NotConfigured { .. });
+                let is_unfit = matches!(error, LockError::UnfitServer { .. });
                 (is_refused(error) || is_unfit)
                     && text.contains(cause)
                     && !text.contains("sw0rdf1sh")

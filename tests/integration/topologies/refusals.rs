@@ -17,9 +17,17 @@ use crate::support::{
 const EVICT: &str = "CONFIG SET maxmemory 1gb maxmemory-policy volatile-lru";
 const KEEP: &str = "CONFIG SET maxmemory-policy noeviction";
 
-/// Returns the message of a `NotConfigured`.
+/// Returns the message of an `UnfitServer`.
 #[track_caller]
 fn refusal(result: Result<impl Debug, LockError>) -> String {
+    let error = result.unwrap_err();
+    assert!(matches!(error, LockError::UnfitServer { .. }), "{error}");
+    error.to_string()
+}
+
+/// Returns the message of a `NotConfigured`.
+#[track_caller]
+fn mistake(result: Result<impl Debug, LockError>) -> String {
     let error = result.unwrap_err();
     assert!(matches!(error, LockError::NotConfigured { .. }), "{error}");
     error.to_string()
@@ -41,8 +49,8 @@ async fn lists_each_missing_choice() {
         ("redis-cluster://localhost", true),
     ] {
         let builder = LockManager::builder;
-        let message = refusal(LockManager::connect(url).await);
-        assert_eq!(refusal(builder().connect_lazy(url)), message);
+        let message = mistake(LockManager::connect(url).await);
+        assert_eq!(mistake(builder().connect_lazy(url)), message);
         // A running service that took the other advice would have two holders.
         let position = |line| message.find(line).expect(&message);
         assert!(position(r#"`.key_prefix("")`"#) < position(r#"`.key_prefix("lock:")`"#));
@@ -50,13 +58,13 @@ async fn lists_each_missing_choice() {
 
         let with_prefix = builder().key_prefix("").connect_lazy(url);
         assert_eq!(with_prefix.is_err(), has_failover, "{url}");
-        assert!(!refusal(builder().replicas(0).connect_lazy(url)).contains("replicas"));
+        assert!(!mistake(builder().replicas(0).connect_lazy(url)).contains("replicas"));
         builder().key_prefix("").replicas(0).connect_lazy(url).unwrap();
         assert!(message.contains("`?key_prefix=lock:`"), "{message}");
         builder().connect_lazy(format!("{url}?key_prefix=&replicas=0")).unwrap();
     }
     let client = redis::Client::open("redis://localhost").unwrap();
-    assert!(refusal(LockManager::connect(client).await).contains("key prefix"));
+    assert!(mistake(LockManager::connect(client).await).contains("key prefix"));
 }
 
 #[tokio::test]
@@ -74,12 +82,12 @@ async fn takes_choices_from_the_url() {
             assert_eq!(guard.key().as_str(), format!("{prefix}k"));
 
             for other in [builder().key_prefix("other:"), builder().allow_eviction(false)] {
-                assert!(refusal(other.connect_lazy(&url)).contains("a different value"));
+                assert!(mistake(other.connect_lazy(&url)).contains("a different value"));
             }
         }
     }
     assert!(
-        refusal(LockManager::connect("memory://?key_prefx=a").await).contains("unknown option")
+        mistake(LockManager::connect("memory://?key_prefx=a").await).contains("unknown option")
     );
 }
 
@@ -295,7 +303,7 @@ async fn renews_and_releases_on_a_refused_replica() {
 
     sentinels.fail_over().await;
     wait_until("the new master is refused", async || {
-        matches!(locks.lock("k").await, Err(LockError::NotConfigured { .. }))
+        matches!(locks.lock("k").await, Err(LockError::UnfitServer { .. }))
     })
     .await;
     for _ in 0..3 {

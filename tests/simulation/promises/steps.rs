@@ -82,7 +82,7 @@ impl Facts<'_> {
         let outages =
             self.store_faults(it.instance, it.time.start.saturating_sub(AFTERMATH)..it.time.end);
         let outage: Duration =
-            outages.map(|(_, _, during)| during.end - during.start + AFTERMATH).sum();
+            outages.map(|(_, _, during)| during.end.saturating_sub(during.start) + AFTERMATH).sum();
         (0..self.instances.len()).any(is_cut_off)
             || is_dropped
             || reaches_max_hold

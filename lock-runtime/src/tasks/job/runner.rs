@@ -12,11 +12,11 @@ use tokio::time::timeout;
 use super::attempt::Try;
 use super::note::Note;
 use super::plan::{Attempt, Plan, PlanStep, Skipped};
-use super::registration::Registration;
 use super::rules::{Ending, Skip, Verdict};
 use super::times::{Times, unix_seconds};
 use super::{Job, Run};
 use crate::error::{self, LockError};
+use crate::manager::jobs::Registration;
 use crate::meter::{JobMeter, RunOutcome};
 use crate::tasks::{BACKOFF, End, Failure, end_at_mistake, panic_message, unless_stopping};
 use crate::wall_clock::{self, MAX_STEP, WallClock};
@@ -29,7 +29,7 @@ pub(super) struct Runner<'a, I: Iterator<Item = SystemTime>> {
     meter: JobMeter,
     /// `None` if all times had passed at the start, as when a run is made up by hand. That may happen beside the job
     /// itself, whose gauges it must not overwrite.
-    schedule: Option<Registration>,
+    schedule: Option<Registration<'a>>,
 }
 
 impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
@@ -72,10 +72,12 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
             times.upcoming(),
         );
         let key = job.locks.prefixed(job.key.clone());
-        let schedule = match times.upcoming() {
-            Some(_) => Some(unless_stopping(&job.locks, Registration::new(job, &key)).await??),
-            None => None,
-        };
+        let mut schedule = None;
+        if times.upcoming().is_some() {
+            let registered = unless_stopping(&job.locks, job.locks.jobs().register(&key)).await?;
+            let reason = "another job of this manager has the same key; give each job its own";
+            schedule = Some(registered.ok_or_else(|| job.invalid(reason.into()))?);
+        }
         let meter = job.locks.meter().job(job.template, &key);
         let mut runner = Self { job, clock, times, plan, meter, schedule };
         match job.try_out().await {
@@ -314,7 +316,10 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
     }
 
     fn call_on_failure(&self, due: SystemTime, failure: &Failure) {
-        if catch_unwind(AssertUnwindSafe(|| (self.job.on_failure)(due, failure))).is_err() {
+        // A test must not see a report that a process which was killed could not have made.
+        if !self.job.locks.store().internals().has_crashed()
+            && catch_unwind(AssertUnwindSafe(|| (self.job.on_failure)(due, failure))).is_err()
+        {
             let (key, template) = (self.job.key.logged(), self.job.lock_template());
             tracing::error!(%key, template, "the job's `on_failure` has panicked");
         }

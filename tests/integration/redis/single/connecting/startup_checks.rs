@@ -29,7 +29,7 @@ async fn refuses_a_server_that_hides_its_policy() {
     run(&mut redis, "CONFIG SET maxmemory 100mb maxmemory-policy allkeys-lru").await;
     run(&mut redis, "ACL SETUSER app on >pass ~* &* +@all -info").await;
     let error = unprefixed().connect(server.url_as("app", "pass")).await.unwrap_err();
-    assert!(matches!(error, lock_runtime::LockError::NotConfigured { .. }), "{error}");
+    assert!(matches!(error, lock_runtime::LockError::UnfitServer { .. }), "{error}");
     assert!(error.to_string().contains("repeat finished work; grant `+info`"), "{error}");
     unprefixed().allow_eviction(true).connect(server.url_as("app", "pass")).await.unwrap();
 }
