@@ -34,7 +34,7 @@ const MAX_VALUE: usize = 512;
 /// assert_eq!(order_key(42), Key::from("order:42"));
 /// ```
 ///
-/// **With `once`, each step needs its own key,** such as `order:<id>:ship`. If `charge` and `ship` both used `order_key`,
+/// **With `once`, each operation needs its own key,** such as `order:<id>:ship`. If `charge` and `ship` both used `order_key`,
 /// they would share a record, and the second would never run. The compiler cannot see that.
 #[derive(Clone)]
 pub struct Key {
