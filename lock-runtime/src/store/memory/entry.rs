@@ -112,12 +112,9 @@ impl LockEntry {
         self.waiters.iter().map(|waiter| waiter.token.to_string().into()).collect()
     }
 
-    pub(super) fn record(&self) -> Option<Duration> {
-        Some(self.done_until? - now()).filter(|left| !left.is_zero())
-    }
-
-    pub(super) fn record_with_value(&self) -> Option<Record> {
-        Some(Record::new(self.record()?, self.value.clone()))
+    pub(super) fn record(&self) -> Option<Record> {
+        let left = self.done_until? - now();
+        (!left.is_zero()).then(|| Record::new(left, self.value.clone()))
     }
 
     /// Whether the entry still has a waiter, a holder or a record.
