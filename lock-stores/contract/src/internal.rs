@@ -43,7 +43,7 @@ pub use self::send_report::SendReport;
 #[cfg(feature = "internals")]
 pub use self::simulated::seed_random_bits;
 pub use self::store::{ClaimInternals, StoreInternals};
-pub use self::sync::{OnDrop, lock};
+pub use self::sync::{OnDrop, lock, wait_for};
 pub use self::text::{SHOWN, printable, quoted};
 pub use crate::claim::{ClaimExt, busy};
 pub use crate::error::{ForbiddenCommand, StoreErrorExt, Unfit, Variant};

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use contract::internal::patience::{self, OVERLOAD_TIMEOUTS};
-use contract::internal::{lock, now};
+use contract::internal::{lock, now, wait_for};
 use tokio::sync::Notify;
 use tokio::time::{sleep_until, timeout_at};
 
@@ -55,14 +55,7 @@ impl Progress {
 
     /// Waits until the connection is no longer in this state.
     pub async fn leaves(&self, health: Health) {
-        loop {
-            // This comes before the check, so that a change right after it is not missed.
-            let changed = self.changed.notified();
-            if self.health() != health {
-                return;
-            }
-            changed.await;
-        }
+        wait_for(&self.changed, || (self.health() != health).then_some(())).await;
     }
 
     /// Records an event that happens now, and acts on it.
