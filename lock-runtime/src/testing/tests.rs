@@ -53,7 +53,7 @@ async fn fails_a_waiter_when_an_outage_begins() {
     assert!(refused.unwrap_err().is_unavailable());
     // The waiter has left the queue, although its release could not be sent.
     sleep(SECOND * 3600).await;
-    assert!(store.locks.memory.queue(&"k".into()).is_empty());
+    assert!(store.memory.queue(&"k".into()).is_empty());
 }
 
 #[tokio::test(start_paused = true)]
