@@ -71,21 +71,9 @@ pub mod internals {
     pub use crate::simulated::set_wall_clock;
     pub use contract::internal::Jitter;
     pub use contract::internal::seed_random_bits;
-    pub use lock_runtime_redis::internals::{Acquisition, NodeEpoch};
+    pub use lock_runtime_redis::internals::{Acquisition, NodeEpoch, owned as read_owned};
     #[cfg(any(feature = "etcd", feature = "zookeeper"))]
     pub use transport::sessions::Blockers;
-
-    /// Reads the reply of a script that acquires a lock.
-    pub fn read_acquisition(reply: &redis::Value) -> Result<Acquisition, crate::store::StoreError> {
-        Acquisition::read(reply)
-    }
-
-    /// Reads the reply of a script that releases or confirms a lock.
-    pub fn read_owned(
-        reply: &redis::Value,
-    ) -> Result<crate::store::Owned, crate::store::StoreError> {
-        lock_runtime_redis::internals::owned(reply)
-    }
 
     /// Fails if a value of the key's template was invalid.
     pub fn check_values(key: crate::Key) -> Result<crate::Key, String> {

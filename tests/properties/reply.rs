@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use lock_runtime::Fence;
 use lock_runtime::internals::waiter::{WaitTerms, Waiter};
-use lock_runtime::internals::{Acquisition, Jitter, NodeEpoch, read_acquisition, read_owned};
+use lock_runtime::internals::{Acquisition, Jitter, NodeEpoch, read_owned};
 use lock_runtime::store::{Owned, StoreError};
 use redis::Value;
 
@@ -26,7 +26,7 @@ fn acquire(reply: &Value) {
         Value::Array(parts) => parts.as_slice(),
         _ => &[],
     };
-    match (read_acquisition(reply), parts) {
+    match (Acquisition::read(reply), parts) {
         (
             Ok(Acquisition::Granted { fence, contended, epoch }),
             [Value::Int(0), Value::Int(number), Value::Int(waits), report @ ..],
