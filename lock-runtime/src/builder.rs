@@ -94,7 +94,7 @@ impl LockManager {
     /// # }
     /// ```
     pub fn builder() -> Builder {
-        Builder::new()
+        Builder { options: Options::new(DEFAULT_TIMEOUT) }
     }
 
     /// Creates a manager whose locks exist in this process only, for tests and local runs. If the clock of
@@ -137,10 +137,6 @@ pub struct Builder {
 }
 
 impl Builder {
-    pub(crate) fn new() -> Self {
-        Self { options: Options::new(DEFAULT_TIMEOUT) }
-    }
-
     /// How long a call without a `wait` waits for a silent store, connected or not: one second by default, at least
     /// 10 ms, at most one minute.
     ///

@@ -43,11 +43,9 @@ impl<'a> OpenAttempt<'a> {
             self.release(Some(first_try));
             tried
         });
-        let (token, is_released) = (
-            self.claim.token,
-            clean_up.is_none() || self.claim.internals().send_report.is_all_withdrawn(),
-        );
-        FailedAttempt { error, token, is_late: false, clean_up, is_released }
+        let is_released =
+            clean_up.is_none() || self.claim.internals().send_report.is_all_withdrawn();
+        FailedAttempt { error, token: self.claim.token, is_late: false, clean_up, is_released }
     }
 
     fn release(&self, first_try: Option<oneshot::Sender<()>>) {
