@@ -27,7 +27,7 @@ impl Clock {
     /// The current time, comparable with instants of this clock only.
     pub fn now(self) -> Instant {
         match self {
-            Self::Machine => machine::now(),
+            Self::Machine => machine_now(),
             Self::Timers => timers::now(),
         }
     }
@@ -55,34 +55,27 @@ impl Moment {
     }
 }
 
+/// The current time, comparable with instants of this clock only.
 #[cfg(any(target_os = "linux", target_os = "android"))]
-mod machine {
+fn machine_now() -> Instant {
     use std::sync::LazyLock;
-    use std::time::{Duration, Instant};
+    use std::time::Duration;
 
     use rustix::time::{ClockId, clock_gettime};
-
-    /// The current time, comparable with instants of this clock only.
-    pub(crate) fn now() -> Instant {
-        static START: LazyLock<(Instant, Duration)> = LazyLock::new(|| (Instant::now(), uptime()));
-        let (start, before) = *START;
-        start + uptime().saturating_sub(before)
-    }
 
     /// The time since the machine started, including suspensions.
     fn uptime() -> Duration {
         clock_gettime(ClockId::Boottime).try_into().unwrap_or_default()
     }
+
+    static START: LazyLock<(Instant, Duration)> = LazyLock::new(|| (Instant::now(), uptime()));
+    let (start, before) = *START;
+    start + uptime().saturating_sub(before)
 }
 
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
-mod machine {
-    use std::time::Instant;
-
-    /// The current time.
-    pub(crate) fn now() -> Instant {
-        Instant::now()
-    }
+fn machine_now() -> Instant {
+    Instant::now()
 }
 
 #[cfg(test)]
