@@ -230,26 +230,22 @@ impl Redlock {
         self.count(replies, leases.len(), "renewed", &report).await;
     }
 
-    /// Releases a lock on all servers. Where the request for a vote has no reply yet, the release uses its connection.
-    fn release_everywhere(&self, release: Release) -> LeaseReplies<'_> {
-        let channel = notify::channel(&release.key);
-        let order = Arc::new(ReleaseOrder { release, channel });
-        self.releases.note_release(&order);
-        let mut requests = self.pending.release(&order, self.nodes.len());
-        Replies::to(&self.nodes, |index, node| {
-            let order = Arc::clone(&order);
-            let unanswered = requests[index].take();
-            async move { node.release(order, unanswered).await.map(|owned| vec![Ok(owned)]) }
-        })
-    }
-
     async fn release_all(&self, release: &Release) -> Result<Owned, StoreError> {
         current_runtime()?;
         // No request has left this process, so there is nothing to release.
         if self.pending.end_unsent(release.token) {
             return Ok(Owned::No);
         }
-        let replies = self.release_everywhere(release.clone());
+        let channel = notify::channel(&release.key);
+        let order = Arc::new(ReleaseOrder { release: release.clone(), channel });
+        self.releases.note_release(&order);
+        let mut requests = self.pending.release(&order, self.nodes.len());
+        // Where the request for a vote has no reply yet, the release uses its connection.
+        let replies = Replies::to(&self.nodes, |index, node| {
+            let order = Arc::clone(&order);
+            let unanswered = requests[index].take();
+            async move { node.release(order, unanswered).await.map(|owned| vec![Ok(owned)]) }
+        });
         let result = Mutex::new(Err(StoreError::no_reply()));
         let report = |_, owned| *lock(&result) = owned;
         self.count(replies, 1, "released", &report).await;

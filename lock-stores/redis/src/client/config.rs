@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use contract::internal::{Choices, Credentials, Throttle, lock};
 use tokio::sync::{Notify, watch};
-use transport::{Latency, Limits, SingleFlight};
+use transport::{Limits, SingleFlight};
 
 use super::pause::Pause;
 use super::replication::Replication;
@@ -48,13 +48,6 @@ pub(crate) struct Config {
     pub(crate) no_push_warning: Throttle,
     /// Limits the warning that `once` will be refused.
     pub(crate) no_persistence_warning: Throttle,
-}
-
-impl Config {
-    /// Returns new measurements of the reply times of a server.
-    pub(crate) fn new_latency(&self, server: &str) -> Latency {
-        Latency::new(server, self.limits)
-    }
 }
 
 impl fmt::Debug for Config {

@@ -177,24 +177,18 @@ impl QueueStore {
         expects_grant: bool,
     ) -> Result<Polled, StoreError> {
         loop {
-            match self.poll_once(claim, waiter, expects_grant).await {
+            let poll = async {
+                let connection = self.router.connection(claim.key.as_str()).await?;
+                // Without an interval, the script takes the token out of the queue.
+                let interval = waiter.may_queue(Instant::now()).then(|| waiter.poll_interval());
+                let request = |connection| self.request(connection, claim, interval, expects_grant);
+                self.router.send(claim.key.as_str(), connection, request).await
+            };
+            match poll.await {
                 Err(error) if claim.outlasts_failure(&error).await => {}
                 polled => return polled,
             }
         }
-    }
-
-    async fn poll_once(
-        &self,
-        claim: &Claim,
-        waiter: &Waiter,
-        expects_grant: bool,
-    ) -> Result<Polled, StoreError> {
-        let connection = self.router.connection(claim.key.as_str()).await?;
-        // Without an interval, the script takes the token out of the queue.
-        let interval = waiter.may_queue(Instant::now()).then(|| waiter.poll_interval());
-        let request = |connection| self.request(connection, claim, interval, expects_grant);
-        self.router.send(claim.key.as_str(), connection, request).await
     }
 
     /// Waits for the message about a hand-over, until the next poll is due.

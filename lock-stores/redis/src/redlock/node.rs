@@ -10,7 +10,7 @@ use contract::internal::{StoreErrorExt as _, Throttle, TokenExt as _, lock};
 use contract::{Fence, Key, Owned, Release, Renewal, Standing, StoreError, Token};
 use futures_util::future::join;
 use redis::ConnectionInfo;
-use transport::{Lane, Need, Purpose, Silence};
+use transport::{Lane, Latency, Need, Purpose, Silence};
 
 use super::eligibility::{Identity, LastServer, Voters};
 use super::error;
@@ -143,7 +143,8 @@ pub(super) struct Node {
 impl Node {
     fn new(info: ConnectionInfo, fence_floor: u64, config: &Arc<Config>) -> Self {
         let name: Arc<str> = url::name(&info).into();
-        let pool = Pool::new(Connector::new(info, Arc::clone(config), config.new_latency(&name)));
+        let latency = Latency::new(&name, config.limits);
+        let pool = Pool::new(Connector::new(info, Arc::clone(config), latency));
         Self {
             name,
             pool,

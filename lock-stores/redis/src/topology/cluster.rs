@@ -56,7 +56,7 @@ impl Cluster {
     pub(super) fn new(seeds: Vec<ConnectionInfo>, config: Arc<Config>) -> Arc<Self> {
         Arc::new(Self {
             seeds,
-            latency: config.new_latency("cluster"),
+            latency: Latency::new("cluster", config.limits),
             config,
             map: Mutex::new(SlotMap::default()),
             refreshing: SingleFlight::default(),

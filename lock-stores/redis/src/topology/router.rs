@@ -36,7 +36,7 @@ pub(crate) enum Router {
 
 impl Router {
     pub(crate) fn server(info: ConnectionInfo, config: Config) -> Self {
-        let latency = config.new_latency(&info.addr().to_string());
+        let latency = Latency::new(&info.addr().to_string(), config.limits);
         Self::Server(Pool::new(Connector::new(info, Arc::new(config), latency)))
     }
 
@@ -47,7 +47,7 @@ impl Router {
         config: Config,
         newest_epoch: watch::Sender<Epoch>,
     ) -> Self {
-        let latency = config.new_latency(&settings.service);
+        let latency = Latency::new(&settings.service, config.limits);
         let master = settings.master.clone();
         let sentinels = Arc::new(Sentinels::new(settings, &config, newest_epoch));
         let connector = Connector::new(master, Arc::new(config), latency);

@@ -66,7 +66,7 @@ impl Sentinels {
         Self {
             unheard: watch::Sender::new((0..settings.sentinels.len()).collect()),
             settings,
-            latency: config.new_latency("sentinels"),
+            latency: Latency::new("sentinels", config.limits),
             has_own_roots: config.has_own_roots,
             newest_epoch,
             known: Mutex::default(),
