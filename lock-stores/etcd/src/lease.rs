@@ -26,7 +26,6 @@ use super::election::Leases;
 use super::error::{is_lease_gone, is_login_stale};
 use super::keys::{AssignedKey, KeyNames};
 use super::messages::{LeaseResponse, PutRequest, RangeRequest};
-use super::txn::Request;
 
 /// How many keys share a lease at most. etcd deletes them in one step when the lease ends, and other writes wait
 /// meanwhile.
@@ -97,19 +96,6 @@ impl Etcd {
     /// include the application's data.
     pub(super) fn value_key(&self, key: &str) -> String {
         format!("{}.values/{}", self.prefix, encode_key(key, |_| false))
-    }
-
-    /// Moves a key to a new lease that is never refreshed, so that it lasts for `keep` whether or not this process
-    /// does. The key keeps its create revision, and with it the lock. Returns whether the key contained the token.
-    pub(super) async fn move_to_own_lease(
-        &self,
-        key: &str,
-        token: Token,
-        keep: Duration,
-    ) -> Result<bool, StoreError> {
-        let lease = self.grant(Lane::Release, keep).await?.id;
-        let put = PutRequest::new(key, token.as_bytes(), lease);
-        self.upkeep_client().await?.release(key, token, Request::Put(put)).await
     }
 
     /// Creates a lease. etcd may grant more time than was requested. A lease whose reply is lost has no keys, and

@@ -45,13 +45,16 @@ use std::time::Duration;
 use contract::internal::{Options, StoreErrorExt as _, TokenExt as _, now};
 use contract::{Acquired, Claim, Store, StoreError, Token};
 use tokio::time::sleep;
+use transport::Lane;
 use transport::address::ServerList;
 use transport::sessions::{Entry, LockBackend, SessionBackend as _, SessionStore, Sessions};
 
 use self::connector::Connector;
 use self::inspect::KeyInspector;
 use self::lease::Etcd;
+use self::messages::PutRequest;
 use self::records::Records;
+use self::txn::Request;
 
 /// The port of a member if the URL names none.
 const DEFAULT_PORT: u16 = 2_379;
@@ -95,15 +98,16 @@ impl LockBackend for Etcd {
         self.pool.close();
     }
 
-    fn acquire(
-        sessions: &Sessions<Self>,
-        claim: &Claim,
-    ) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
-        acquire::acquire(sessions, claim)
+    async fn acquire(sessions: &Sessions<Self>, claim: &Claim) -> Result<Acquired, StoreError> {
+        acquire::acquire(sessions, claim).await
     }
 
+    /// Moves the key to a new lease that is never refreshed, so that it lasts for `keep` whether or not this process
+    /// does. The key keeps its create revision, and with it the lock. Returns whether the key contained the token.
     async fn keep_released(&self, entry: &Entry<Self>, keep: Duration) -> Result<bool, StoreError> {
-        self.move_to_own_lease(entry.name.as_ref(), entry.token, keep).await
+        let lease = self.grant(Lane::Release, keep).await?.id;
+        let put = Request::Put(PutRequest::new(entry.name.as_ref(), entry.token.as_bytes(), lease));
+        self.upkeep_client().await?.release(entry.name.as_ref(), entry.token, put).await
     }
 
     async fn inspector(sessions: &Sessions<Self>) -> Result<KeyInspector, StoreError> {

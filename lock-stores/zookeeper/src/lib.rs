@@ -95,11 +95,8 @@ impl LockBackend for ZooKeeper {
         self.runtime.send_replace(tokio::runtime::Handle::try_current().ok());
     }
 
-    fn acquire(
-        sessions: &Sessions<Self>,
-        claim: &Claim,
-    ) -> impl Future<Output = Result<Acquired, StoreError>> + Send {
-        acquire::acquire(sessions, claim)
+    async fn acquire(sessions: &Sessions<Self>, claim: &Claim) -> Result<Acquired, StoreError> {
+        acquire::acquire(sessions, claim).await
     }
 
     /// Writes into the node how long it is kept. If this process exits, the next claim deletes the node after that
