@@ -11,8 +11,8 @@ use syn::{Error, Expr, ExprLit, Lit, Result};
 
 use crate::args::{Args, string, ungroup};
 use crate::duration;
-use crate::errors::{all, both, message};
-use crate::on_loss::OnLoss;
+use crate::errors::{all, both, message, refuse};
+use crate::on_loss::{OnLoss, is_string};
 
 pub(crate) struct Times {
     pub(crate) ttl: Time,
@@ -116,7 +116,7 @@ impl Times {
             (Some(min_hold), Some(limit)) if min_hold > limit => {
                 let wrong = format!("`min_hold` is longer than `{name}`");
                 let help = format!("write at most `min_hold = \"{}\"`", duration::format(limit));
-                Err(Error::new_spanned(&args.min_hold, message(wrong, help)))
+                refuse(&args.min_hold, wrong, help)
             }
             _ => Ok(()),
         };
@@ -126,7 +126,7 @@ impl Times {
                 let wrong =
                     "`max_hold` is never reached: without renewal, the lock ends after its `ttl`";
                 let help = "remove `max_hold` or `renew = false`";
-                Err(Error::new_spanned(&args.max_hold, message(wrong, help)))
+                refuse(&args.max_hold, wrong, help)
             }
             _ => Ok(()),
         };
@@ -150,8 +150,7 @@ fn time(name: &str, value: &Expr, limits: &Limits) -> Result<Time> {
     let Some(lit) = string(value, &format!("{name} = \"{}\"", suggested_literal(value, limits)))?
     else {
         if is_forever(value) {
-            let wrong = format!("`{name}` cannot be \"forever\"");
-            return Err(Error::new_spanned(value, message(wrong, limits.above)));
+            return refuse(value, format_args!("`{name}` cannot be \"forever\""), limits.above);
         }
         return Ok(Time::Expr(Box::new(value.clone())));
     };
@@ -176,15 +175,12 @@ fn time(name: &str, value: &Expr, limits: &Limits) -> Result<Time> {
 
 fn wait(value: &Expr) -> Result<Wait> {
     if is_forever(value) {
-        let message = message("`forever` is not in quotes", "write `wait = \"forever\"`");
-        return Err(Error::new_spanned(value, message));
+        return refuse(value, "`forever` is not in quotes", "write `wait = \"forever\"`");
     }
-    match ungroup(value) {
-        Expr::Lit(ExprLit { lit: Lit::Str(lit), .. }) if lit.value() == "forever" => {
-            Ok(Wait::Forever)
-        }
-        _ => time("wait", value, &WAIT).map(Wait::Limit),
+    if is_string(ungroup(value), "forever") {
+        return Ok(Wait::Forever);
     }
+    time("wait", value, &WAIT).map(Wait::Limit)
 }
 
 /// Returns whether a value is the word `forever` without quotes. It would pass as an expression,
@@ -207,7 +203,7 @@ fn renew(value: &Expr) -> Result<bool> {
         return Ok(lit.value);
     }
     let help = "write `renew = false` to let the lock end after its `ttl`";
-    Err(Error::new_spanned(value, message("`renew` must be `true` or `false`", help)))
+    refuse(value, "`renew` must be `true` or `false`", help)
 }
 
 #[cfg(test)]
