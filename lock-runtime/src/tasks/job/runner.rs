@@ -143,7 +143,7 @@ impl<'a, I: Iterator<Item = SystemTime>> Runner<'a, I> {
     /// Waits until the work of a run may begin.
     async fn queue(&mut self, attempt: Attempt) -> Result<Try<'a>, Ending> {
         let (job, due) = (self.job, attempt.run.due);
-        let mut granted = pin!(job.take_job_lock());
+        let mut granted = pin!(job.request_for_job().wait_forever().into_future());
         let job_lock = tokio::select! {
             biased;
             job_lock = self.meanwhile(&mut granted) => job_lock,

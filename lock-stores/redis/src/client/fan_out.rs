@@ -57,15 +57,10 @@ impl<T: Send + 'static> FanOut<T> {
         .await
     }
 
-    /// Awaits all results and discards them.
-    pub(crate) async fn join(mut self) {
-        while self.next().await.is_some() {}
-    }
-
     /// Lets the remaining futures finish in the background, so that slow servers get their requests too.
-    pub(crate) fn detach(self) {
+    pub(crate) fn detach(mut self) {
         if !self.running.is_empty() {
-            tokio::spawn(self.join());
+            tokio::spawn(async move { while self.next().await.is_some() {} });
         }
     }
 
