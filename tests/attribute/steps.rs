@@ -198,6 +198,19 @@ async fn outwaits_a_lock_that_an_outage_has_left_behind() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn is_busy_after_an_outage_if_another_task_holds_the_lock() {
+    let shop = Shop::new();
+    let _held = shop.locks.lock("ledger").await.unwrap();
+    let work = async || {
+        sleep(SECOND * 2).await;
+        assert!(shop.locks.lock("ledger").await.unwrap_err().is_busy());
+        shop.clone().ship(0, SECOND).await
+    };
+    join!(shop.run(work), shop.outage(SECOND, SECOND * 2));
+    shop.assert_steps(1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn takes_a_lock_again_whose_grant_has_had_no_reply() {
     let shop = Shop::new();
     shop.run(async || {

@@ -17,6 +17,7 @@ use contract::internal::{
 
 use crate::error::LockError;
 use crate::guard::LockGuard;
+use crate::lease::granted::GrantedLease;
 use crate::lease::reentry;
 use crate::lease::steps::Steps;
 use crate::manager::LockManager;
@@ -79,7 +80,9 @@ impl RunScope {
                 LockError::Busy { holder, .. }
                     if was_releasing
                         || backlog.has_any(keys)
-                        || self.may_be_left_over(holder.as_deref()) =>
+                        || holder
+                            .as_deref()
+                            .is_some_and(|holder| self.may_be_left_over(holder)) =>
                 {
                     outage.take().unwrap_or(error)
                 }
@@ -97,8 +100,13 @@ impl RunScope {
 
     /// Whether an outage may have left this `holder` behind, although the store has confirmed its release. An acquire can
     /// be executed after its release, and a crash of the store can undo the latest releases.
-    fn may_be_left_over(&self, holder: Option<&str>) -> bool {
-        self.steps.has_waited() && holder.and_then(connection_name_of) == Some(connection_name())
+    ///
+    /// Such a token is of this process, but no guard has it.
+    fn may_be_left_over(&self, holder: &str) -> bool {
+        let is_holder = |lease: &Arc<GrantedLease>| lease.token.as_bytes() == holder.as_bytes();
+        self.steps.has_waited()
+            && connection_name_of(holder) == Some(connection_name())
+            && !self.manager.watchdog().leases().iter().any(is_holder)
     }
 
     /// Returns the `guard` of a step that may begin. Otherwise, this releases the lock and never returns, so that the

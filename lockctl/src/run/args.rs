@@ -100,8 +100,8 @@ impl Run {
             // command would be stopped just before an ordinary renewal.
             ("`--grace` is longer than a fifth of", self.grace().saturating_mul(5)),
         ];
-        let Some((problem, needed)) = needs.into_iter().find(|(_, needed)| *needed > self.ttl())
-        else {
+        let unmet = needs.into_iter().filter(|(_, needed)| *needed > self.ttl());
+        let Some((problem, needed)) = unmet.max_by_key(|(_, needed)| *needed) else {
             return Ok(());
         };
         let needed = format_duration(needed).to_string().replace(' ', "");
