@@ -80,7 +80,7 @@ async fn says_how_to_find_a_key_that_is_masked() {
         ("inspect lock:order:…123", "list"),
         ("inspect order:…123", "list"),
         ("release order:…123 --force", "list"),
-        ("release order:…123 --token other", "list"),
+        ("release order:…123 --token 9473739a6bb1-01a2fdef73bf7b888d21b426b78db515", "list"),
         ("forget order:…123", "records"),
     ] {
         let (code, text) = run(line).await;

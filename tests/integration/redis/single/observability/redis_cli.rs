@@ -30,14 +30,14 @@ fn output(command: &str, server: &Server) -> String {
 /// Starts a process that acquires the lock and keeps it.
 fn spawn(server: &Server) -> Child {
     let options = ["ttl=30000", "wait=600000", "hold=600000"].map(str::to_owned);
-    spawn_holder(&server.url(), "order:42", &options)
+    spawn_holder(&server.url(), "lock:order:42", &options)
 }
 
 /// Waits until there are `count` waiters and returns their words, in order.
 async fn waiters(redis: &mut MultiplexedConnection, count: usize) -> Vec<String> {
     let mut all = Vec::new();
     eventually("all are queued", SHORTLY, async || {
-        all = redis.zrange("{order:42}:queue", 0, -1).await.unwrap();
+        all = redis.zrange("{lock:order:42}:queue", 0, -1).await.unwrap();
         all.len() == count
     })
     .await;
@@ -68,7 +68,8 @@ async fn print_what_the_readme_says() {
     let free = ["", "", "-2", "0", "", "", ""];
     assert_eq!([get, from, pttl, zcard, zrange, held, awaited].map(say), free);
 
-    let _others = (locks.lock("order:43").await.unwrap(), locks.lock("stock:7").await.unwrap());
+    let _others =
+        (locks.lock("lock:order:43").await.unwrap(), locks.lock("lock:stock:7").await.unwrap());
     let before = addresses(&mut redis).await;
     let first = spawn(&server);
     first.line_matching("held", SHORTLY).await;
@@ -78,7 +79,7 @@ async fn print_what_the_readme_says() {
     let _third = spawn(&server);
     let waiting = waiters(&mut redis, 2).await;
 
-    let word = redis.get("order:42").await.unwrap().unwrap();
+    let word = redis.get("lock:order:42").await.unwrap().unwrap();
     assert_eq!(say(get), word);
     assert!(word.ends_with('!'), "others wait");
     let (digits, found) = (process(&word), say(from));
@@ -95,7 +96,7 @@ async fn print_what_the_readme_says() {
     assert_eq!(processes.len(), 3, "{processes:?}");
     let held = say(held);
     let held: HashSet<&str> = held.lines().collect();
-    assert_eq!(held, HashSet::from(["order:42", "order:43"]));
+    assert_eq!(held, HashSet::from(["lock:order:42", "lock:order:43"]));
     assert_eq!(say(awaited), "{order:42}:queue");
 }
 
