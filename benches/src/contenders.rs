@@ -22,7 +22,7 @@ use anyhow::Result;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use lock::{Lock, Retry, Settings};
+pub(crate) use lock::{Lock, Retry, Settings, token};
 pub(crate) use raw::connect as connect_raw;
 
 /// The name of this project in tables. The names of all of its rows begin with it.

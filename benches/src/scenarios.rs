@@ -15,6 +15,7 @@ mod instructions;
 mod leases;
 mod link;
 mod many_waiters;
+mod once;
 mod permits;
 mod readers;
 mod round_trips;
@@ -70,6 +71,8 @@ pub(crate) enum Scenario {
     Zookeeper,
     /// What do Sentinel, Cluster and Redlock add to a call?
     Topologies,
+    /// How fast is `once`, beside idempotency by hand?
+    Once,
     /// How fast and how fair is a key that 16 tasks want, in each store?
     HotKey,
     /// How soon after a release does a waiter in another process start?
@@ -158,6 +161,7 @@ impl Scenario {
             Self::Postgres => "Free locks on PostgreSQL",
             Self::Etcd | Self::Zookeeper => "Free locks on etcd and ZooKeeper",
             Self::Topologies => "Free locks on several Redis servers",
+            Self::Once => "Work that happens once",
             Self::HotKey | Self::HandOver | Self::ManyWaiters => "Waiting for a lock",
             Self::Rush => "A flash sale with and without `hot`",
             Self::ManyLocks => "Many locks at once",
@@ -171,7 +175,9 @@ impl Scenario {
         match self {
             Self::LoneCall => (&[Unpinned, Pinned], 5),
             Self::FreeKeys => (&[Unpinned, Pinned, CurrentThread], 4),
-            Self::Postgres | Self::HotKey | Self::Rush | Self::HandOver => (&[Unpinned], 3),
+            Self::Postgres | Self::Once | Self::HotKey | Self::Rush | Self::HandOver => {
+                (&[Unpinned], 3)
+            }
             Self::Link | Self::Etcd | Self::Zookeeper | Self::Groups => (&[Unpinned], 2),
             // The results vary by up to 50 % between rounds, so this needs many.
             Self::Topologies => (&[Pinned], 20),
@@ -197,6 +203,7 @@ impl Scenario {
             Self::Etcd => free_locks::run(bench, Store::Etcd, &[1, 64]).await?,
             Self::Zookeeper => free_locks::run(bench, Store::ZooKeeper, &[1, 64]).await?,
             Self::Topologies => topologies::run(bench).await?,
+            Self::Once => once::run(bench).await?,
             Self::HotKey => hot_key::run(bench).await?,
             Self::HandOver => vec![handover::run(bench).await?],
             Self::ManyWaiters => vec![many_waiters::run(bench).await?],
@@ -233,6 +240,7 @@ pub(crate) async fn run_workload(
         }
         handover::NAME => to_value(workload.parse::<handover::Workload>()?.run(worker).await?)?,
         leases::NAME => to_value(workload.parse::<leases::Workload>()?.run(worker).await?)?,
+        once::NAME => to_value(workload.parse::<once::Workload>()?.run(&worker, &url).await?)?,
         permits::NAME => {
             to_value(workload.parse::<permits::Workload>()?.run(&worker, &url).await?)?
         }

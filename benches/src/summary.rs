@@ -48,13 +48,20 @@ const QUESTIONS: &[Question] = &[
     ask("… if the other locks retry after 1 ms?", HOT_KEY).among(Rows::At(Retry::Short)),
     ask("How many turns a second does a hot key allow?", HOT_KEY).of(TURNS),
     ask("… with `hot`, if each turn updates a row?", RUSH).of(REAL_TURNS).among(Rows::Rush(16)),
+    ask("How many first calls a second with `once`, with 64 tasks?", ONCE),
+    ask("… and how many duplicates?", ONCE).of(DUPLICATES),
     ask("How long does one call take on PostgreSQL?", "postgresql-one-task-unpinned"),
     ask("How many locks a second on PostgreSQL, with 64 tasks?", "postgresql-64-tasks-unpinned"),
     ask("… on etcd?", "etcd-64-tasks-unpinned"),
     ask("… on ZooKeeper?", "zookeeper-64-tasks-unpinned"),
     ask("How many turns a second on a hot key in PostgreSQL?", "a-hot-key-in-postgresql-unpinned"),
+    ask("How many first calls a second with `mark_done`?", ONCE_IN_POSTGRES),
+    ask("… and how many duplicates?", ONCE_IN_POSTGRES).of(DUPLICATES),
 ];
 
+const ONCE: &str = "once-on-redis-64-tasks-unpinned";
+const ONCE_IN_POSTGRES: &str = "once-on-postgresql-64-tasks-unpinned";
+const DUPLICATES: &str = "duplicates a second";
 const HOT_KEY: &str = "a-hot-key-unpinned";
 const RUSH: &str = "a-flash-sale-in-redis-unpinned";
 const TURNS: &str = "turns a second";

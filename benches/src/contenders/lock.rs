@@ -64,7 +64,7 @@ impl Default for Settings {
 }
 
 /// Returns a random token for a lock by hand.
-pub(super) fn token() -> Result<String> {
+pub(crate) fn token() -> Result<String> {
     let mut bits = [0; 16];
     getrandom::fill(&mut bits)?;
     Ok(format!("{:032x}", u128::from_be_bytes(bits)))

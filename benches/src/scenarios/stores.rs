@@ -9,6 +9,8 @@ use crate::contenders::Contender::{self, Attribute, Guard, Raw, Sqlx, ZookeeperC
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Store {
     Redis,
+    /// With the append-only file that `once` needs.
+    AppendingRedis,
     Postgres,
     SlowPostgres,
     Etcd,
@@ -18,7 +20,7 @@ pub(super) enum Store {
 impl Store {
     pub(super) fn name(self) -> &'static str {
         match self {
-            Self::Redis => "Redis",
+            Self::Redis | Self::AppendingRedis => "Redis",
             Self::Postgres => "PostgreSQL",
             Self::SlowPostgres => "PostgreSQL with commits of 2 ms",
             Self::Etcd => "etcd",
@@ -28,7 +30,7 @@ impl Store {
 
     pub(super) fn contenders(self) -> &'static [Contender] {
         match self {
-            Self::Redis => Contender::OF_REDIS,
+            Self::Redis | Self::AppendingRedis => Contender::OF_REDIS,
             Self::Postgres | Self::SlowPostgres => &[Attribute, Guard, Raw, Sqlx],
             Self::Etcd => &[Attribute, Guard, Raw],
             Self::ZooKeeper => &[Attribute, Guard, Raw, ZookeeperClient],
@@ -43,6 +45,7 @@ impl Store {
         let postgres = || durable(Layout::Postgres).config(&["max_connections=300"]);
         let builder = match self {
             Self::Redis => Deployment::quick(Layout::Redis),
+            Self::AppendingRedis => Deployment::quick(Layout::Redis).config(&["appendonly yes"]),
             Self::Postgres => postgres(),
             Self::SlowPostgres => postgres().config(&["commit_delay=2000", "commit_siblings=0"]),
             Self::Etcd => durable(Layout::Etcd),
