@@ -245,8 +245,7 @@ impl fmt::Display for Logged<'_> {
 /// Keys are equal if the store knows them by the same name.
 impl PartialEq for Key {
     fn eq(&self, other: &Self) -> bool {
-        // Most comparisons are with a clone.
-        Arc::ptr_eq(&self.text, &other.text) || self.as_str() == other.as_str()
+        self.as_str() == other.as_str()
     }
 }
 

@@ -6,6 +6,8 @@
 //!
 //! These names are a stored format: a process with other names would not see the waiters or fences of older ones.
 
+use std::fmt::Write as _;
+
 use contract::{Key, Limit, Token};
 
 use super::topology::slot::{self, Slot};
@@ -131,7 +133,10 @@ fn helper(key: &str, name: &str) -> String {
 
 /// Returns a helper key of a lock below `lock-runtime:`, in the slot of its key.
 fn namespaced(key: &str, name: &str) -> String {
-    format!("lock-runtime:{name}:{{{}}}:{key}", Slot::of(key).tag())
+    // `format!` would grow its text twice, in each of the three requests that a call with `once` sends for its record.
+    let mut text = String::with_capacity(key.len() + 32);
+    let _ = write!(text, "lock-runtime:{name}:{{{}}}:{key}", Slot::of(key).tag());
+    text
 }
 
 #[cfg(test)]
