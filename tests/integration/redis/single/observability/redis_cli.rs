@@ -97,7 +97,7 @@ async fn print_what_the_readme_says() {
     let held = say(held);
     let held: HashSet<&str> = held.lines().collect();
     assert_eq!(held, HashSet::from(["lock:order:42", "lock:order:43"]));
-    assert_eq!(say(awaited), "{order:42}:queue");
+    assert_eq!(say(awaited), "{lock:order:42}:queue");
 }
 
 #[tokio::test]
