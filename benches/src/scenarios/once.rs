@@ -109,17 +109,17 @@ impl Workload {
         for (task, earlier) in earlier.into_iter().enumerate() {
             let handler = Arc::clone(handler);
             tasks.spawn(async move {
-                let (mut repeated, mut handled) = (earlier.iter().cycle().cloned(), Vec::new());
-                while handled.is_empty() || Instant::now() < clock.started + self.time {
+                let (mut repeated, mut ids) = (earlier.iter().cycle().cloned(), Vec::new());
+                while ids.is_empty() || Instant::now() < clock.started + self.time {
                     let id = repeated.next().map_or_else(new_id, Ok)?;
                     let has_worked = handler.handle(task, &id).await?;
                     ensure!(
                         has_worked == earlier.is_empty(),
                         "an event was skipped, or handled twice"
                     );
-                    handled.push(id);
+                    ids.push(id);
                 }
-                Ok(handled)
+                Ok(ids)
             });
         }
         let events = tasks.join_all().await.into_iter().collect::<Result<Events>>()?;
