@@ -226,12 +226,8 @@ async fn judges_each_node_of_a_cluster_unless_it_replaces_one() {
     assert!(refusal(lazy.lock("b").await).contains(&name(hidden)));
     assert!(refusal(lazy.lock("c").once(LONG_TTL).await).contains(&name(volatile)));
 
-    let master = format!("master_port:{}\r", cluster.nodes()[good].port());
-    for node in 0..cluster.nodes().len() {
-        if cluster.query::<String>(node, "INFO replication").await.contains(&master) {
-            cluster.fail_over(node, "").await;
-        }
-    }
+    cluster.fail_over(good + 3, "").await;
+    cluster.wait_until_healthy().await;
 
     assert_ne!(cluster.owner("a").await, good);
     await_once(&lazy, "a").await;
