@@ -72,6 +72,9 @@ async fn frees_a_backend_that_waits_for_the_standby() {
         until(&owner, &format!("{stuck} AND pid = {first}"), 0).await;
         call.abort();
         patient().connect(pooler.url()).await.expect("the pooler has survived the cancellation");
+        // The servers stay until both runs have ended. Dropping them can block the only thread for seconds, and the
+        // manager of the other run has just one second for its cancellations.
+        (server, pooler)
     };
     join!(run("disable"), run("require"));
 }
@@ -96,6 +99,7 @@ async fn keeps_a_cancellation_open_while_the_server_stalls() {
         pooler.process().line_matching("successfully sent cancel request", PATIENCE).await;
         owner.batch_execute("ROLLBACK").await.unwrap();
         take_turn(connect(pooler.url()).await.lock("k")).await;
+        (server, pooler) // dropping them here would stall the other run
     };
     join!(run("disable"), run("require"));
 }

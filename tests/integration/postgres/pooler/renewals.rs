@@ -113,10 +113,12 @@ async fn opens_a_connection_for_renewals_only_in_transaction_mode() {
         change_backends(&pooler, &proxy).await;
         next_renewal(&held.lease()).await;
 
-        proxy.connections()
+        (proxy.connections(), server, pooler) // dropping the servers here would stall the other run
     };
+    let (session, transaction) =
+        join!(count_connections("session"), count_connections("transaction"));
     // The caller's runtime has one connection, and the manager's thread another.
-    assert_eq!(join!(count_connections("session"), count_connections("transaction")), (2, 3));
+    assert_eq!((session.0, transaction.0), (2, 3));
 }
 
 /// A quiet pool hands out the same backend every time, so the manager never sees its own change.
