@@ -5,11 +5,12 @@
 //! - An instance crashes during the run, or drops its job. That can cut a step in half, and leave its lock busy.
 //! - The run reaches its `max_hold`.
 //! - The outages of a try add up to almost the job's ttl. The try then loses a lock, or has no time left to wait.
+//! - The limit of a shutdown cuts the first step that a try has begun. That step is never held back.
 //! - An instance shuts down during an outage, and so cannot write the record of its last step.
 //! - A shutdown has stopped the run, and no instance is there before the next run is due. The remaining steps are then
 //!   missing, but none is cut or repeated. `check_repetition` checks that an instance that is there goes on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Checked, Facts, Try, overlap};
@@ -25,9 +26,20 @@ impl Facts<'_> {
             return Ok(());
         }
         let mut ends = BTreeMap::<_, Vec<_>>::new();
+        let mut before_first_end = BTreeSet::new(); // the instances whose try has not ended a step yet
         for entry in self.history {
-            if let Event::Ended(Body { keys: [STEP], once, .. }, outcome) = entry.event {
-                ends.entry(once).or_default().push(outcome);
+            match (entry.instance, &entry.event) {
+                (Some(id), Event::Began(Body { keys: [JOB], .. })) => {
+                    before_first_end.insert(id);
+                }
+                (Some(id), &Event::Ended(Body { keys: [STEP], once, .. }, outcome)) => {
+                    let is_first = before_first_end.remove(&id);
+                    let is_shutting_down = entry.at > self.instances[id].1.end;
+                    if !(is_first && is_shutting_down && outcome == Outcome::Stopped) {
+                        ends.entry(once).or_default().push(outcome);
+                    }
+                }
+                _ => {}
             }
         }
         let mut checked = 0;
