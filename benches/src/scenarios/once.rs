@@ -1,5 +1,4 @@
-//! `once` beside idempotency by hand: first calls, and duplicates. As for free locks, all contenders take turns in one
-//! process.
+//! Compares `once` with idempotency by hand, for first calls and for duplicates. All contenders take turns in one process.
 
 mod handlers;
 
@@ -28,9 +27,9 @@ const METRICS: &[Metric] = &[
 const ON_REDIS: &str = "Each task handles events with random ids, and then gets the same events again. The work \
     only returns a receipt, and the server has an append-only file. By hand, one script returns the record or takes \
     the lock, and a second writes the record and releases the lock.";
-const ON_POSTGRES: &str = "The same, but the work is a transaction that inserts one row, on a connection for each \
-    task. By hand, it begins with `INSERT … ON CONFLICT DO NOTHING`, and takes no lock. With `once`, it begins with \
-    `postgres::mark_done`.";
+const ON_POSTGRES: &str = "As on Redis, but the work is a transaction that inserts one row, and each task has a \
+    connection. With `once`, the transaction begins with `postgres::mark_done`. By hand, it begins with \
+    `INSERT … ON CONFLICT DO NOTHING`, and there is no lock.";
 
 pub(super) async fn run(bench: &Bench) -> Result<Vec<Section>> {
     let mut sections = Vec::new();
@@ -63,7 +62,7 @@ pub(super) const NAME: &str = "once";
 pub(crate) struct Workload {
     tasks: usize,
     rounds: usize,
-    /// How long the tasks begin further calls, in each half of a turn.
+    /// The length of each half of a turn. Calls that are under way still finish.
     time: Duration,
 }
 
@@ -85,12 +84,12 @@ impl Workload {
             for (name, handler) in &handlers {
                 let (events, [first_rate, first_cpu]) =
                     self.deliver(handler, vec![Vec::new(); self.tasks]).await?;
-                let (_, [rate, cpu]) = self.deliver(handler, events).await?;
+                let (_, [duplicate_rate, duplicate_cpu]) = self.deliver(handler, events).await?;
                 if round > 0 {
                     samples.push((
                         (*name).to_owned(),
                         round,
-                        vec![first_rate, rate, first_cpu, cpu],
+                        vec![first_rate, duplicate_rate, first_cpu, duplicate_cpu],
                     ));
                 }
             }
@@ -110,6 +109,7 @@ impl Workload {
             let handler = Arc::clone(handler);
             tasks.spawn(async move {
                 let (mut repeated, mut ids) = (earlier.iter().cycle().cloned(), Vec::new());
+                // At least one call, or the second half would give this task new events instead of duplicates.
                 while ids.is_empty() || Instant::now() < clock.started + self.time {
                     let id = repeated.next().map_or_else(new_id, Ok)?;
                     let has_worked = handler.handle(task, &id).await?;
