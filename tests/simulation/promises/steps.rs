@@ -1,14 +1,16 @@
 //! **Once a run has begun, each of its steps ends exactly once,** through deployments and short outages.
 //!
-//! The promise has these exceptions:
+//! Here, a *step* is a call with `once` inside a run, and a *try* is what one instance does of a run. The promise has
+//! these exceptions:
 //!
-//! - An instance crashes during the run, or drops its job. That can cut a step in half, and leave its lock busy.
+//! - An instance crashes during a try or in the minute before, or drops its job. That can cut a step in half, and leave
+//!   its lock busy.
 //! - The run reaches its `max_hold`.
-//! - The outages of a try add up to almost the job's ttl. The try then loses a lock, or has no time left to wait.
-//! - The limit of a shutdown cuts the first step that a try has begun. That step is never held back.
+//! - The outages during a try add up to almost the job's ttl. The try then loses a lock, or has no time left to wait.
+//! - A shutdown cuts the first step of a try, which begins however little time is left.
 //! - An instance shuts down during an outage, and so cannot write the record of its last step.
-//! - A shutdown has stopped the run, and no instance is there before the next run is due. The remaining steps are then
-//!   missing, but none is cut or repeated. `check_repetition` checks that an instance that is there goes on.
+//! - A shutdown has stopped the run, and no instance is up before the next run is due. The remaining steps are then
+//!   missing, but none is cut or repeated. `check_repetition` checks that an instance that is up takes over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
