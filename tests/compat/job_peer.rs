@@ -32,7 +32,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
                 _ => Err("the work fails"),
             }
         };
-        locks.job(key).catch_up(Duration::from_secs(catch_up.parse()?)).at([due], work).await?;
+        let job = locks.job(key).catch_up(Duration::from_secs(catch_up.parse()?));
+        job.repeat_failed_runs().at([due], work).await?;
         println!("ended");
     }
     Ok(())

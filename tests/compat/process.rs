@@ -12,10 +12,10 @@ use tokio::time::timeout;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Starts a store on which peers may use `once`. They cannot call `allow_no_persistence`, because the release lacks it.
+/// Starts a store on which peers may use `once` with the default settings.
 pub(crate) async fn start_store<B: Backend>() -> B {
     let store = B::start().await;
-    if store.servers().layout() == Layout::Redis {
+    if matches!(store.servers().layout(), Layout::Redis | Layout::Sentinel | Layout::Cluster) {
         harness::run_on_all(store.servers().redis(), "CONFIG SET appendonly yes").await;
     }
     store
